@@ -15,7 +15,10 @@
 //! INDEX TERM other
 //! ```
 
-use coffer_engine::command::{Command, Compare, CompareResult, CompareTarget, Stamped, TxnOp, TxnRequest};
+use coffer_engine::auth::AuthChange;
+use coffer_engine::command::{
+    Asked, Command, Compare, CompareResult, CompareTarget, MemberChange, Origin, Stamped, TxnOp, TxnRequest,
+};
 use coffer_engine::disk::{DiskIo, open_disk};
 use coffer_engine::mvcc::KeyRange;
 use coffer_engine::wal::{EntryKind, LogEntry, Wal, WalOptions, owner_of};
@@ -52,7 +55,13 @@ fn told(entry: &LogEntry) -> Result<String, Box<dyn std::error::Error>> {
     if entry.kind != EntryKind::Normal || entry.data.is_empty() {
         return Ok("other".to_owned());
     }
-    Ok(match Stamped::decode(&entry.data)?.command {
+    // before it stands which member was asked for it, and by whom
+    let (_, command) = Origin::split(&entry.data);
+    let (_, command) = Asked::split(command)?;
+    if MemberChange::is_one(command) || AuthChange::is_one(command) {
+        return Ok("other".to_owned());
+    }
+    Ok(match Stamped::decode(command)?.command {
         Command::Put(put) => format!("put {} {} {}", hex(&put.key), hex(&put.value), put.lease),
         Command::DeleteRange(delete) => format!("delete {}", range(&delete.range)),
         Command::Compact { revision } => format!("compact {revision}"),

@@ -88,6 +88,18 @@ impl PartialEq for Auth {
 impl Eq for Auth {}
 
 impl Auth {
+    /// Users and roles as somebody tells them; what each user may do follows from that.
+    pub fn new(
+        enabled: bool,
+        revision: u64,
+        users: BTreeMap<String, User>,
+        roles: BTreeMap<String, Role>,
+    ) -> Auth {
+        let mut auth = Auth { enabled, revision, users, roles, rights: BTreeMap::new() };
+        auth.gather(auth.users.keys().cloned().collect::<Vec<_>>());
+        auth
+    }
+
     /// Whether a user may do everything.
     pub fn is_root(&self, user: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.roles.contains(ROOT))
@@ -171,10 +183,7 @@ impl Auth {
             Ok((name, all.into_iter().collect()))
         })?;
         reader.end()?;
-        let (users, roles) = (users.into_iter().collect(), roles.into_iter().collect());
-        let mut auth = Auth { enabled, revision, users, roles, rights: BTreeMap::new() };
-        auth.gather(auth.users.keys().cloned().collect::<Vec<_>>());
-        Ok(auth)
+        Ok(Auth::new(enabled, revision, users.into_iter().collect(), roles.into_iter().collect()))
     }
 }
 

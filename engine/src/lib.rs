@@ -40,6 +40,11 @@ pub mod auth;
 pub mod btree;
 #[doc(hidden)]
 pub mod check;
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub mod checksums;
+#[cfg(not(feature = "sim"))]
+mod checksums;
 pub mod command;
 pub mod disk;
 pub mod embedded;

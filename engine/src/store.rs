@@ -251,6 +251,16 @@ impl Store {
         Ok(begun)
     }
 
+    /// Has the state of another store taken in, as [`foreign`](crate::mvcc::foreign) does, and publishes what has come.
+    #[doc(hidden)]
+    pub fn fill<T>(&mut self, fill: impl FnOnce(&mut Mvcc<Pager>) -> T) -> T {
+        let filled = fill(&mut self.mvcc);
+        // nobody watches; but the bytes of events are kept until they are taken
+        self.mvcc.take_events();
+        self.mvcc.publish();
+        filled
+    }
+
     /// A write of the log is under way since `begun`; usually one takes `usual_us`. While it is late, pages wait, unless there
     /// is a hurry, and so does compaction: the medium is the log's first.
     pub fn note_log_write(&mut self, begun: Micros, usual_us: Micros, now: Micros) {

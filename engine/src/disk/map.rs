@@ -151,15 +151,15 @@ impl FileMap for MappedFile {
         let _ = len.map(|len| rustix::fs::fadvise(&self.fd, offset, Some(len), FileAdvice::WillNeed));
     }
 
-    fn is_in_memory(&self, page: u32) -> bool {
-        let Ok(extent) = self.extent(page) else { return false };
-        let start = (page % EXTENT_PAGES) as usize * BLOCK_BYTES;
-        let block = extent[start..].as_ptr().cast_mut().cast();
-        let mut told = 0_u8;
-        // SAFETY: the block lies in an extent that stays mapped, and is only looked up in the kernel's tables, not touched;
-        // for its one page (or the larger one it is a part of) the kernel stores one byte, for which there is room.
-        let done = unsafe { libc::mincore(block, BLOCK_BYTES, &raw mut told) };
-        done == 0 && told & 1 == 1
+    fn tell_in_memory(&self, first: u32, told: &mut [u8]) -> bool {
+        let start = (first % EXTENT_PAGES) as usize * BLOCK_BYTES;
+        let Ok(extent) = self.extent(first) else { return false };
+        let Some(blocks) = extent.get(start..start + told.len() * BLOCK_BYTES) else { return false };
+        // SAFETY: the blocks lie in an extent that stays mapped, and are only looked up in the kernel's tables, not touched; for each of
+        // them the kernel stores one byte, for which there is room.
+        let done =
+            unsafe { libc::mincore(blocks.as_ptr().cast_mut().cast(), blocks.len(), told.as_mut_ptr()) };
+        done == 0
     }
 }
 
@@ -200,6 +200,27 @@ mod tests {
         assert!(!map.is_in_memory(4) && !map.is_in_memory(u32::MAX));
         map.read_through(0, 4).expect("the way of old kernels");
         assert!(map.read_through(3, 2).is_err());
+    }
+
+    #[repr(align(4096))]
+    struct Aligned([u8; BLOCK_BYTES]);
+
+    #[test]
+    fn a_page_that_left_memory_is_told() {
+        let (_dir, path, file) = file(3);
+        file.sync_all().expect("it is on the medium");
+        let map = MappedFile::open(&path).expect("it maps");
+        map.populate(0, 3).expect("it is there");
+        let mut told = [0; 3];
+        assert!(map.tell_in_memory(0, &mut told) && told.iter().all(|told| told & 1 == 1));
+        // a write past the cache takes the page out of it
+        let flags = OFlags::WRONLY | OFlags::DIRECT;
+        let Ok(direct) = rustix::fs::open(&path, flags, Mode::empty()) else { return };
+        if rustix::io::pwrite(&direct, &Aligned([8; BLOCK_BYTES]).0, BLOCK_BYTES as u64).is_ok() {
+            assert!(map.tell_in_memory(0, &mut told));
+            assert_eq!(told[1] & 1, 0);
+        }
+        assert!(!map.tell_in_memory(EXTENT_PAGES - 1, &mut told), "no more than one extent at once");
     }
 
     #[test]

@@ -207,9 +207,16 @@ pub trait FileMap: Send + Sync {
     /// Begins to bring pages into memory, without waiting. What cannot be read is left to [`FileMap::populate`] to tell.
     fn read_ahead(&self, first: u32, pages: u32);
 
-    /// Whether a page is in memory now; `false` where that cannot be told.
-    fn is_in_memory(&self, _page: u32) -> bool {
+    /// Says of pages from `first` on whether they are in memory now: the lowest bit of a byte each. Gives `false` where that cannot be
+    /// told.
+    fn tell_in_memory(&self, _first: u32, _told: &mut [u8]) -> bool {
         false
+    }
+
+    /// Whether a page is in memory now; `false` where that cannot be told.
+    fn is_in_memory(&self, page: u32) -> bool {
+        let mut told = [0];
+        self.tell_in_memory(page, &mut told) && told[0] & 1 == 1
     }
 }
 

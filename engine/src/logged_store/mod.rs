@@ -204,6 +204,11 @@ impl LoggedStore {
         self.kept_entries = entries;
     }
 
+    /// The log has all again that it had lost.
+    pub fn made_good(&mut self) {
+        self.wal.made_good();
+    }
+
     /// Somebody lacks the entries above `index`: from now on the log keeps these, too, as far as they take up no more than
     /// `bytes` of it and there is room.
     pub fn keep_above(&mut self, index: u64, bytes: u64) {

@@ -66,11 +66,15 @@ impl<P: PagesMut> Mvcc<P> {
             return Ok(Err(refusal));
         }
         if auth != *self.cluster.auth {
-            let bytes = auth.encode();
-            self.cluster = Arc::new(Cluster { auth: Arc::new(auth), ..Cluster::clone(&self.cluster) });
-            self.put_state(AUTH, &bytes)?;
+            self.put_auth(auth)?;
         }
         Ok(Ok(()))
+    }
+
+    pub(super) fn put_auth(&mut self, auth: Auth) -> Paged<()> {
+        let bytes = auth.encode();
+        self.cluster = Arc::new(Cluster { auth: Arc::new(auth), ..Cluster::clone(&self.cluster) });
+        self.put_state(AUTH, &bytes)
     }
 
     /// Whether who asked may manage the cluster.
@@ -205,12 +209,18 @@ impl<P: Pages> View<'_, P> {
 
     /// What stands in the tree, `None` if nothing does.
     pub fn stored_cluster(&self) -> Paged<Option<Cluster>> {
-        let Some(bytes) = self.state_bytes(KEY)? else { return Ok(None) };
-        let mut cluster = decode(&bytes).map_err(|Malformed| {
-            let found = format!("version {}, or other bytes", or_none(bytes.first()));
-            self.fault(TreeId::State, &format!("a cluster's state of version {VERSION}"), &found)
-        })?;
-        if let Some(bytes) = self.state_bytes(AUTH)? {
+        let (stored, auth) = (self.state_bytes(KEY)?, self.state_bytes(AUTH)?);
+        if stored.is_none() && auth.is_none() {
+            return Ok(None);
+        }
+        let mut cluster = Cluster::default();
+        if let Some(bytes) = stored {
+            cluster = decode(&bytes).map_err(|Malformed| {
+                let found = format!("version {}, or other bytes", or_none(bytes.first()));
+                self.fault(TreeId::State, &format!("a cluster's state of version {VERSION}"), &found)
+            })?;
+        }
+        if let Some(bytes) = auth {
             let auth = Auth::decode(&bytes)
                 .map_err(|error| self.fault(TreeId::State, "users and roles", &error.to_string()))?;
             cluster.auth = Arc::new(auth);

@@ -40,7 +40,7 @@ struct Visited {
 }
 
 /// The runs that a record's going sets free: its key's, its value's, its previous body's.
-type Runs = [Option<RunRef>; 3];
+pub(super) type Runs = [Option<RunRef>; 3];
 
 impl<P: PagesMut> Mvcc<P> {
     /// Hides the history below `revision`.
@@ -243,7 +243,7 @@ impl<P: PagesMut> Mvcc<P> {
     }
 
     /// Removes a record if it is there; the runs it named.
-    fn drop_record(&mut self, revision: Revision) -> Paged<Option<Runs>> {
+    pub(super) fn drop_record(&mut self, revision: Revision) -> Paged<Option<Runs>> {
         let root = &mut self.trees[TreeId::Revisions.place()];
         let key = revision_key(revision);
         let runs = btree::upsert(&mut self.pages, TreeId::Revisions, root, &key, |record, _| {

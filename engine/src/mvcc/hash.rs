@@ -77,10 +77,8 @@ impl HashScan {
                         Some(body) => view.key_value(&key, &body)?,
                         None => KeyValue { key: Bytes::copy_from_slice(&key), ..KeyValue::default() },
                     };
-                    bytes.clear();
-                    revision.encode(is_tombstone, &mut bytes);
-                    kv.encode(&mut bytes);
-                    self.result.hash = self.result.hash.wrapping_add(crc32c::crc32c(&bytes));
+                    self.result.hash =
+                        self.result.hash.wrapping_add(sum_in(&mut bytes, revision, is_tombstone, &kv));
                 }
                 if left == 0 {
                     return self.pause(view, begun, &key, Some(revision));
@@ -108,6 +106,25 @@ impl HashScan {
         self.inside = inside;
         Ok(None)
     }
+}
+
+/// What a version adds to the hash. Of a tombstone only the key counts.
+pub(super) fn sum_of(revision: Revision, is_tombstone: bool, kv: &KeyValue) -> u32 {
+    let grave;
+    let kv = if is_tombstone {
+        grave = KeyValue { key: kv.key.clone(), ..KeyValue::default() };
+        &grave
+    } else {
+        kv
+    };
+    sum_in(&mut Vec::with_capacity(64 + kv.key.len() + kv.value.len()), revision, is_tombstone, kv)
+}
+
+fn sum_in(bytes: &mut Vec<u8>, revision: Revision, is_tombstone: bool, kv: &KeyValue) -> u32 {
+    bytes.clear();
+    revision.encode(is_tombstone, bytes);
+    kv.encode(bytes);
+    crc32c::crc32c(bytes)
 }
 
 #[cfg(test)]

@@ -6,7 +6,9 @@
 //! answer, up to [`LAG_MS_MAX`] later.
 
 use super::apply::Mvcc;
-use super::cell::{deadline_key, lease_key, lease_value, read_deadline_key, read_lease_value};
+use super::cell::{
+    deadline_key, lease_key, lease_value, read_deadline_key, read_lease_key, read_lease_value,
+};
 use super::view::View;
 use crate::command::Reply;
 use crate::error::{ReadError, Refusal};
@@ -60,6 +62,20 @@ impl<P: Pages> View<'_, P> {
             keys.push(Bytes::copy_from_slice(key));
         }
         Ok(keys)
+    }
+
+    /// The leases that keys name, whether they are there or not.
+    pub(super) fn leases_with_keys(&self) -> Paged<Vec<i64>> {
+        let mut cursor = self.cursor(TreeId::LeaseKeys);
+        let mut leases: Vec<i64> = Vec::new();
+        while let Some((attachment, _)) = cursor.next()? {
+            let id = attachment.get(..8).unwrap_or_default();
+            let id = self.read(TreeId::LeaseKeys, read_lease_key(id))?;
+            if leases.last() != Some(&id) {
+                leases.push(id);
+            }
+        }
+        Ok(leases)
     }
 
     /// All leases, the first to end first, without their keys.

@@ -10,6 +10,7 @@
 //! | `spine` | pointers far back along a key's versions, made without a lookup |
 //! | [`apply`] | the writer: one command after the other, into the transaction that is open |
 //! | `anew` | the state of a backup becomes that of a new cluster |
+//! | [`foreign`] | takes in what another store of this kind holds |
 //! | [`publish`] | the writer over the page file: opening, publishing |
 //! | `write` | puts and deletes within one main revision; who holds the runs of large values |
 //! | `event_bytes` | the bytes of a batch's events, together |
@@ -50,6 +51,7 @@ mod compact;
 #[cfg(test)]
 mod disorder;
 mod event_bytes;
+pub mod foreign;
 pub mod hash;
 pub mod history;
 mod lease;

@@ -82,6 +82,11 @@ impl<P: PagesMut> Mvcc<P> {
         Writer { begin: self.standing.revision, changes: 0, mvcc: self }
     }
 
+    /// Goes on with the command whose next change is to be `revision`.
+    pub(super) fn writer_at(&mut self, revision: Revision) -> Writer<'_, P> {
+        Writer { begin: revision.main - 1, changes: revision.sub, mvcc: self }
+    }
+
     pub(super) fn put(&mut self, put: &PutRequest) -> Result<PutReply, ReadError> {
         self.view().check_put(put)?;
         let mut writer = self.writer();

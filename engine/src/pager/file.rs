@@ -22,6 +22,7 @@
 
 use super::Pager;
 use super::checkpoint::{Checkpoint, Names};
+use super::evicted::Evicted;
 use super::grow::{Length, Need};
 use super::map_pages::MapPages;
 use super::meta::{Meta, PlaceRef};
@@ -221,6 +222,7 @@ pub(super) struct PageFile {
     /// The end of the file may be cut, to be looked at then.
     pub(super) cut_at: Option<Micros>,
     scrub: Scrub,
+    evicted: Evicted,
     pub(super) stats: PagerStats,
 }
 
@@ -258,6 +260,7 @@ impl PageFile {
             waits_since: None,
             cut_at: None,
             scrub: Scrub::new(options.path.clone(), options.scrub_bytes_per_s),
+            evicted: Evicted::new(now),
             stats: PagerStats::default(),
             options,
         }
@@ -316,6 +319,7 @@ impl PageFile {
         self.cut(pager, disk, now);
         self.out.step(disk, now);
         self.scrub.step(disk, &self.names, self.durable.tx, now);
+        self.evicted.step(pager.map(), published.pages_end, now);
         let mut next = self.next(&published, budget, now);
         // the next one may have been due all the while
         next.at_once |= done;
@@ -512,7 +516,8 @@ impl PageFile {
             [self.out.resume_at(now), checkpoint.resume_at(now)].into_iter().flatten().max()
         });
         let rest = [self.reclaim_at, self.rest_at, self.breath_at].into_iter().flatten().min();
-        let times = [interval, pause, self.length.wakeup(), self.cut_at, rest, self.scrub.wakeup()];
+        let looks = [self.scrub.wakeup(), self.evicted.wakeup()].into_iter().flatten().min();
+        let times = [interval, pause, self.length.wakeup(), self.cut_at, rest, looks];
         PagerNext { at_once: budget == 0, at: times.into_iter().flatten().filter(|at| *at > now).min() }
     }
 

@@ -12,7 +12,7 @@
 //! a fuzzer gets behind them.
 
 use super::Pages;
-use super::meta::{Meta, block_bits, decode_directory};
+use super::meta::{COUNT_MAX, Meta, block_bits, decode_directory};
 use super::offline::{LyingFile, lying_file};
 use super::page::{HEAD_BYTES, PAGE_BYTES, Page, PageId, PageKind};
 use super::places::{DIRECTORY_BLOCKS, META_PAGES};
@@ -218,7 +218,12 @@ pub fn run(input: &[u8]) -> Option<Standing> {
     if !whole {
         return None;
     }
-    live(disk);
+    // no file ever comes to the end of these numbers, and one that had could not go on
+    let Standing { applied, revision, .. } = stored.root.standing;
+    let numbers = [stored.checkpoint, stored.root.tx, applied, revision.unsigned_abs()];
+    if numbers.iter().all(|number| *number < COUNT_MAX / 2) {
+        live(disk);
+    }
     Some(stored.root.standing)
 }
 

@@ -1,4 +1,4 @@
-//! Pages of the file, through the map. At its first touch, since opening or since it was written, a page is brought into
+//! Pages of the file, through the map. At its first touch, since opening, since it was written or left memory, a page is brought into
 //! memory by a call that answers with an error where a load would end the process, and checked whole; after that a
 //! glance at its head is enough.
 
@@ -7,10 +7,15 @@ use super::doubling::Doubling;
 use super::page::{ChildRef, Page, PageId, PageKind, RunRef, TreeId};
 use super::page_table::as_page;
 use super::sync::{AtomicU64, Ordering};
+use crate::checksums;
 use crate::disk::FileMap;
 use crate::error::Fault;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// Pages whose place is asked for at once: a power of two, so that they lie in one extent of the map. In pieces of 64
+/// it takes four times as long.
+const TOLD_AT_ONCE: u32 = 512;
 
 /// The map, which pages were checked and which were hinted: one bit each.
 pub(super) struct MapPages {
@@ -101,6 +106,32 @@ impl MapPages {
         }
     }
 
+    /// Pages in this range that have left memory will be checked anew, see [`super::evicted`]. Gives `false` where that cannot be told.
+    pub(super) fn forget_evicted(&self, from: u32, to: u32) -> bool {
+        let mut told = [0; TOLD_AT_ONCE as usize];
+        if !self.map.tell_in_memory(from, &mut told[..1]) {
+            return false;
+        }
+        let is_checked =
+            |word: u32| self.checked.get(word).is_some_and(|word| word.load(Ordering::Relaxed) != 0);
+        for first in (from..to).step_by(TOLD_AT_ONCE as usize) {
+            let words = first / 64..first / 64 + TOLD_AT_ONCE / 64;
+            if !words.clone().any(is_checked) {
+                continue;
+            }
+            if !self.map.tell_in_memory(first, &mut told) {
+                return false;
+            }
+            for (word, told) in words.zip(told.chunks(64)) {
+                let here = (0..64).filter(|&page| told[page] & 1 == 1).fold(0, |here, page| here | 1 << page);
+                for bits in [&self.checked, &self.hinted] {
+                    bits.get(word).inspect(|bits| _ = bits.fetch_and(here, Ordering::Relaxed));
+                }
+            }
+        }
+        true
+    }
+
     /// What to answer when a page is not what it must be.
     pub(super) fn corrupt(&self, at: PageId, expected: String, found: String) -> Box<Fault> {
         Box::new(Fault::Corrupt { path: self.path.clone(), offset: at.offset(), expected, found })
@@ -163,7 +194,7 @@ impl MapPages {
     }
 
     fn check_crc(&self, page: &Page, expected: &Expected) -> Paged<()> {
-        if cfg!(fuzzing) {
+        if checksums::are_off() {
             // under a fuzzer every checksum matches, so that it gets to the code behind
             return Ok(());
         }

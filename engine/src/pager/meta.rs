@@ -28,6 +28,7 @@ use super::places::{
 };
 use super::root::{Root, Standing};
 use super::space::BITMAP_BYTES;
+use crate::checksums;
 use crate::types::Revision;
 use std::fmt;
 
@@ -182,7 +183,7 @@ impl Meta {
             directories: read_refs(page)?,
         };
         meta.check(place)?;
-        if meta.encode(place).0 != page.0 && !cfg!(fuzzing) {
+        if meta.encode(place).0 != page.0 && !checksums::are_off() {
             return Err(damaged("nothing but what a meta says", "other bytes"));
         }
         Ok(meta)
@@ -259,7 +260,7 @@ fn check_head(page: &Page, place: PageId) -> Result<(), NoMeta> {
 fn check_crc(page: &Page) -> Result<(), NoMeta> {
     let (stored, computed) = (page.stored_crc(), page.computed_crc());
     // under a fuzzer every checksum matches, so that it gets to the code behind
-    if stored == computed || cfg!(fuzzing) {
+    if stored == computed || checksums::are_off() {
         return Ok(());
     }
     Err(damaged(format!("CRC {stored:#010x}"), format!("bytes with {computed:#010x}")))
@@ -380,7 +381,7 @@ impl Which {
         check_crc(page)?;
         let stored = page.stored_crc();
         let same = page.kind() == Some(self.kind()) && page.id() == named.place && page.tx() == named.tx;
-        if !same || page.u64_at(INDEX_AT) != self.index() || (stored != named.crc && !cfg!(fuzzing)) {
+        if !same || page.u64_at(INDEX_AT) != self.index() || (stored != named.crc && !checksums::are_off()) {
             let expected = format!("{self} of transaction {}, CRC {:#010x}", named.tx, named.crc);
             return Err(damaged(expected, format!("{page}, CRC {stored:#010x}")));
         }

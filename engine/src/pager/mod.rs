@@ -8,6 +8,7 @@
 //! | `reader` | [`PagerReader`], [`ReadGuard`], [`Pinned`]: a root and its pages, from any thread |
 //! | `page_table` | which pages are in memory, shared without a lock; `readers`, `retire`: what is kept for whom |
 //! | `map_pages` | pages of the file, checked at their first touch |
+//! | `evicted` | which of them have left memory, and are to be checked again |
 //! | `space`, `reuse` | which page ids are used, wait, are free |
 //! | `dirty`, `written` | pages that the file does not have; what follows when it has them |
 //! | `relocate` | moving pages toward the file's head |
@@ -24,6 +25,7 @@ mod children;
 mod dense;
 mod dirty;
 mod doubling;
+mod evicted;
 mod file;
 #[cfg(feature = "sim")]
 pub mod fuzz;

@@ -18,6 +18,7 @@ use super::places::{DIRECTORY_BLOCKS, FIRST_PAGE, META_PAGES, PAGES_MAX, fixed_p
 use super::root::Root;
 use super::space::{BITMAP_BYTES, REGION_PAGES, RUN_PAGES_MAX};
 use super::{Paged, Pages, grow};
+use crate::checksums;
 use crate::disk::blocking::{run_named, unexpected};
 use crate::disk::{Disk, Done, FileMap, Op};
 use crate::error::Fault;
@@ -210,7 +211,7 @@ impl Pages for FilePages {
             bytes.extend_from_slice(&page.0[PAGE_BYTES - RUN_PAGE_BYTES..][..len]);
         }
         let crc = crc32fast::hash(&bytes);
-        if crc != at.crc && !cfg!(fuzzing) {
+        if crc != at.crc && !checksums::are_off() {
             let expected = format!("a run of {} bytes with CRC {:#010x}", at.bytes, at.crc);
             return Err(self.fault(at.first, expected, format!("{crc:#010x}")));
         }

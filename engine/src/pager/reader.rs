@@ -6,6 +6,7 @@ use super::page_table::{PageTable, Registration};
 use super::root::Root;
 use super::space::RUN_PAGES_MAX;
 use super::{Paged, Pages};
+use crate::checksums;
 use crate::error::Fault;
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
@@ -187,7 +188,7 @@ fn run_of(source: &impl Source, tree: TreeId, run: &RunRef) -> Paged<Bytes> {
         bytes.extend_from_slice(&page.0[from..from + len]);
     }
     let crc = if touched.is_empty() { run.crc } else { crc32fast::hash(&bytes) };
-    if crc != run.crc && !cfg!(fuzzing) {
+    if crc != run.crc && !checksums::are_off() {
         let expected = format!("a run of {} bytes with CRC {:#010x}", run.bytes, run.crc);
         return Err(fault_of(source, run.first, expected, format!("{crc:#010x}")));
     }

@@ -22,11 +22,11 @@
 //! ```
 //! The head's CRC covers the CRCs of the body, so it is the identity of the whole batch, which the next one repeats.
 //! Batches are numbered one after the other as they are written. Each stands for one or several appended ones (first
-//! to last sequence); a mark stands for none, its last sequence is the one before its first. Padding is covered by
-//! nothing and means nothing.
+//! to last sequence); a mark stands for none, its last sequence is the one before its first. Padding is the stamp of
+//! unused space; it is covered by nothing and means nothing.
 
 use super::checksum::{crc, get_u32, get_u64, matches, put_u32, put_u64};
-use super::segment::{LogEnd, SECTOR_BYTES};
+use super::segment::{LogEnd, SECTOR_BYTES, STAMPED_BLOCK};
 use super::{EntryKind, HardState, LogEntry, NewBatch};
 use crate::disk::BLOCK_BYTES;
 use bytes::Bytes;
@@ -142,7 +142,8 @@ pub(super) fn encode<'a>(
         at += entry.data.len();
     }
     assert_eq!(at, body_end, "a batch's body has the length that was counted before");
-    out[body_end..].fill(0);
+    // what is left of it in a recycled segment is never taken for a zeroed sector
+    fill_padding(out, body_end);
 
     let (front, body) = out.split_at_mut(head.head_bytes);
     front.fill(0);
@@ -160,6 +161,13 @@ pub(super) fn encode<'a>(
     let checksum = head_crc(owner, front);
     put_u32(front, AT_CRC, checksum);
     checksum
+}
+
+/// Fills what is left of the last block with the stamp of unused space.
+fn fill_padding(out: &mut [u8], from: usize) {
+    let at = from % BLOCK_BYTES;
+    let padding = &mut out[from..];
+    padding.copy_from_slice(&STAMPED_BLOCK[at..at + padding.len()]);
 }
 
 fn encode_fixed(head: &BatchHead, out: &mut [u8]) {
@@ -227,6 +235,11 @@ pub(super) fn claimed_head_bytes(block: &[u8], room: usize) -> Result<usize, Hea
         return Err(HeadFlaw::Lengths);
     }
     Ok(head)
+}
+
+/// The length of the whole batch that a head claims, or of one block where none is.
+pub(super) fn claimed_batch_bytes(block: &[u8], room: usize) -> usize {
+    claimed_head_bytes(block, room).map_or(BLOCK_BYTES, |_| get_u32(block, 16) as usize)
 }
 
 impl BatchHead {
@@ -309,14 +322,19 @@ impl BatchHead {
     pub(super) fn read_entries(&self, batch: &[u8]) -> Result<Vec<LogEntry>, BodyFlaw> {
         let start = self.head_bytes;
         let body = batch.get(start..start + self.body_bytes).ok_or(BodyFlaw::Form { at: start })?;
-        let table = FIXED_BYTES + self.runs.len() * RUN_BYTES;
-        for (number, sector) in body.chunks(SECTOR_BYTES).enumerate() {
-            let (stored, computed) = (get_u32(batch, table + number * 4), crc(0, sector));
-            if !matches(stored, computed) {
-                return Err(BodyFlaw::Crc { at: start + number * SECTOR_BYTES, stored, computed });
-            }
-        }
+        (0..self.body_bytes.div_ceil(SECTOR_BYTES))
+            .try_for_each(|number| self.check_sector(batch, number))?;
         self.parse(body).ok_or(BodyFlaw::Form { at: start })
+    }
+
+    /// Checks one sector of the body, counted from 0.
+    pub(super) fn check_sector(&self, batch: &[u8], number: usize) -> Result<(), BodyFlaw> {
+        let end = self.head_bytes + self.body_bytes;
+        let at = self.head_bytes + number * SECTOR_BYTES;
+        let sector = batch.get(at..end.min(at + SECTOR_BYTES)).ok_or(BodyFlaw::Form { at })?;
+        let table = FIXED_BYTES + self.runs.len() * RUN_BYTES;
+        let (stored, computed) = (get_u32(batch, table + number * 4), crc(0, sector));
+        if matches(stored, computed) { Ok(()) } else { Err(BodyFlaw::Crc { at, stored, computed }) }
     }
 
     fn parse(&self, body: &[u8]) -> Option<Vec<LogEntry>> {

@@ -1,6 +1,6 @@
 //! CRC-32, and the little-endian numbers of the log's formats.
-//!
-//! Under `cfg(fuzzing)` every checksum matches, so that a fuzzer gets past it into the code behind.
+
+use crate::checksums;
 
 /// CRC-32 of `bytes`, going on from `seed`.
 pub(super) fn crc(seed: u32, bytes: &[u8]) -> u32 {
@@ -11,7 +11,7 @@ pub(super) fn crc(seed: u32, bytes: &[u8]) -> u32 {
 
 /// Whether a stored checksum is right.
 pub(super) fn matches(stored: u32, computed: u32) -> bool {
-    stored == computed || cfg!(fuzzing)
+    stored == computed || checksums::are_off()
 }
 
 /// The four bytes at `at`, 0 beyond the end (formats check their lengths first).

@@ -20,6 +20,9 @@
 //! | ahead.rs | segments made or recycled ahead; lack of space |
 //! | opening.rs, reader.rs, blocking.rs | opening: find the end; torn or rotten |
 //! | reread.rs | entries read again while the log is open |
+//! | rot.rs | whether damage at the end can come from a crash |
+//! | mending.rs | a damaged log made usable, for a member whose others have what it lacks |
+//! | loss.rs | the note of what is missing |
 //! | fuzz.rs (feature `sim`) | what a fuzzer runs |
 //!
 //! **The crash argument.** What can be on disk after a crash, and why nothing acknowledged is lost or made up:
@@ -55,10 +58,13 @@ mod blocking;
 mod checksum;
 #[cfg(feature = "sim")]
 pub mod fuzz;
+mod loss;
+mod mending;
 mod opening;
 mod owner;
 mod reader;
 mod reread;
+mod rot;
 mod segment;
 mod writer;
 
@@ -68,6 +74,8 @@ use std::path::PathBuf;
 
 pub use ahead::SPACE_RETRY_US;
 pub use blocking::SharedDisk;
+pub use loss::{Loss, note_path};
+pub use mending::{Checkpoint, Mended};
 pub use opening::Visit;
 pub use owner::{is_begun, owner_of, segments};
 pub use segment::FORMAT_NUMBER;
@@ -191,6 +199,8 @@ pub struct Opened {
     pub batches: u64,
     /// Unfinished writes cut off: file, offset, bytes.
     pub torn: Vec<(PathBuf, u64, u64)>,
+    /// Whether what was cut off cannot be what an unfinished write leaves: it was whole once, and may have been acknowledged.
+    pub rotten: bool,
     /// Sequence number of the last batch accepted; the next one appended gets the one behind it.
     pub last_seq: u64,
     /// Number of this opening among all of this log, from 1.

@@ -16,7 +16,7 @@ use super::blocking::{SharedDisk, unexpected};
 use super::reader::{Recovered, recover};
 use super::segment::{segment_path, unfinished_path};
 use super::writer::Begun;
-use super::{Opened, RecoveredBatch, Wal, WalOptions};
+use super::{Opened, RecoveredBatch, Wal, WalOptions, loss};
 use crate::Micros;
 use crate::disk::{BLOCK_BYTES, Disk, Done, FileId, Op};
 use crate::error::Fault;
@@ -74,9 +74,10 @@ impl Wal {
         remove_if_there(disk, &unfinished_path(&dir))?;
         let found = recover(disk, &options, visit)?;
         let opened = found.opened();
+        let loss = loss::read(disk, &dir, &options.owner)?;
         let ready = adopt_unbegun(disk, &options, &found)?;
         let ahead = Ahead::new(&options, &found, ready);
-        let begun = Begun { options, epoch: opened.epoch, found, ahead };
+        let begun = Begun { options, epoch: opened.epoch, found, ahead, loss };
         Ok((Wal::begin(begun, now), opened))
     }
 }
@@ -99,7 +100,7 @@ impl Wal {
 }
 
 /// The options, rounded to whole blocks and with segments large enough for the largest entry.
-fn checked(mut options: WalOptions) -> Result<WalOptions, Fault> {
+pub(super) fn checked(mut options: WalOptions) -> Result<WalOptions, Fault> {
     let refuse = |reason: String| Err(Fault::Unusable { path: options.dir.clone(), reason });
     if options.segment_bytes_max > SEGMENT_BYTES_LIMIT || options.entry_bytes_max > SEGMENT_BYTES_LIMIT / 2 {
         return refuse(format!(
@@ -122,11 +123,21 @@ fn checked(mut options: WalOptions) -> Result<WalOptions, Fault> {
     Ok(options)
 }
 
-fn remove_if_there(disk: &mut SharedDisk<'_>, path: &Path) -> Result<(), Fault> {
+pub(super) fn remove_if_there(disk: &mut SharedDisk<'_>, path: &Path) -> Result<(), Fault> {
     match disk.run(Op::Remove { path: path.to_path_buf() }).1 {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(source) => Err(Fault::Io { operation: "remove", path: path.to_path_buf(), offset: 0, source }),
+    }
+}
+
+/// Makes a file in which something is written before it gets its name; what an earlier try left there goes.
+pub(super) fn create_part(disk: &mut SharedDisk<'_>, path: &Path) -> Result<FileId, Fault> {
+    remove_if_there(disk, path)?;
+    let op = Op::Open { path: path.to_path_buf(), create: true, cached: false };
+    match disk.run_named("create", path, op)? {
+        Done::Opened(file, _) => Ok(file),
+        other => Err(unexpected("create", path, &other)),
     }
 }
 

@@ -21,10 +21,13 @@
 //! they were made. A batch is bound to owner, segment, offset, epoch and salt, so old batches in a recycled segment, and
 //! bytes of a client, are none.
 
-use super::batch::{BatchHead, BodyFlaw, HeadFlaw, Place, SEQUENCE_MAX, claimed_head_bytes, resembles};
+use super::batch::{
+    BatchHead, BodyFlaw, HeadFlaw, Place, SEQUENCE_MAX, claimed_batch_bytes, claimed_head_bytes, resembles,
+};
 use super::blocking::{OpenSegment, SharedDisk, unexpected};
 use super::opening::Visit;
 use super::reread::Stretches;
+use super::rot::{Life, is_rot};
 use super::segment::{
     FIRST_BATCH, FORMAT_NUMBER, FirstBlock, LogEnd, SegmentHeader, is_stamp, segment_of_name, segment_path,
 };
@@ -65,6 +68,7 @@ pub(super) struct Recovered {
     pub(super) batches: u64,
     pub(super) checkpoint: (u64, u64),
     pub(super) torn: Vec<(PathBuf, u64, u64)>,
+    pub(super) rotten: bool,
     pub(super) stretches: Stretches,
     /// Headers and batches accepted, in bytes.
     pub(super) bytes: u64,
@@ -78,6 +82,7 @@ impl Recovered {
             hard_state: self.hard_state,
             batches: self.batches,
             torn: self.torn.clone(),
+            rotten: self.rotten,
             last_seq: self.end.seq,
             epoch: self.epoch.saturating_add(1),
             checkpoint: self.checkpoint,
@@ -462,6 +467,7 @@ impl Reader<'_, '_> {
         }
         if next.is_none() {
             self.check_end(header, evidence)?;
+            self.found.rotten = self.ends_in_rot(file, header)?;
             // a write of a killed process may have arrived between the first sync and the reading
             self.disk.run_named("sync", &file.path, Op::Sync { file: file.file })?;
         }
@@ -591,6 +597,18 @@ impl Reader<'_, '_> {
             self.found.torn.push((self.path(header.segment), end.offset, bytes));
         }
         Ok(())
+    }
+
+    /// Whether what stands behind the end was whole once.
+    fn ends_in_rot(&mut self, file: &mut OpenSegment, header: &SegmentHeader) -> Result<bool, Fault> {
+        let at = self.found.end.offset;
+        let room = file_room(file, at);
+        if room < BLOCK_BYTES {
+            return Ok(false);
+        }
+        let bytes = claimed_batch_bytes(file.get(self.disk, at, BLOCK_BYTES)?, room);
+        let place = self.place(header.segment, at);
+        Ok(is_rot(&place, Life::of(header), file.get(self.disk, at, bytes)?))
     }
 
     fn corrupt(&self, segment: u64, offset: u64, expected: String, found: String) -> Fault {

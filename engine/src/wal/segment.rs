@@ -40,6 +40,16 @@ const MAGIC: [u8; 8] = *b"coffrSEG";
 const CHECKED_BYTES: usize = 160;
 const STAMP: [u8; 16] = *b"coffer: unused. ";
 const FLAG_RECYCLED: u32 = 1;
+/// A block of unused space.
+pub(super) const STAMPED_BLOCK: [u8; BLOCK_BYTES] = {
+    let mut block = [0; BLOCK_BYTES];
+    let mut at = 0;
+    while at < BLOCK_BYTES {
+        block[at] = STAMP[at % STAMP.len()];
+        at += 1;
+    }
+    block
+};
 
 const AT_CRC: usize = 8;
 const AT_FORMAT: usize = 12;

@@ -22,6 +22,7 @@
 
 use super::ahead::{Ahead, Needs, ReadySegment, RetiredSegment, SPACE_RETRY_US};
 use super::batch::{BatchHead, batch_bytes, encode, entry_bytes, set_lengths, term_runs};
+use super::loss::{Forgetting, Loss};
 use super::reader::{HeldSegment, Recovered};
 use super::reread::Reread;
 use super::segment::{FIRST_BATCH, LogEnd, SegmentHeader, segment_path};
@@ -114,7 +115,7 @@ struct Stopped {
 /// one disk. See the module's door.
 #[derive(Debug)]
 pub struct Wal {
-    options: WalOptions,
+    pub(super) options: WalOptions,
     epoch: u64,
     stopped: Option<Stopped>,
     pool: BufPool,
@@ -158,6 +159,8 @@ pub struct Wal {
     /// Old segments being closed.
     closing_files: Vec<Token>,
     closing: bool,
+    pub(super) loss: Option<Loss>,
+    pub(super) forgetting: Forgetting,
     /// When it was opened.
     read_bytes: u64,
     stats: WalStats,
@@ -169,11 +172,12 @@ pub(super) struct Begun {
     pub(super) epoch: u64,
     pub(super) found: Recovered,
     pub(super) ahead: Ahead,
+    pub(super) loss: Option<Loss>,
 }
 
 impl Wal {
     pub(super) fn begin(begun: Begun, now: Micros) -> Wal {
-        let Begun { options, epoch, mut found, ahead } = begun;
+        let Begun { options, epoch, mut found, ahead, loss } = begun;
         let end = found.end;
         let old = found.held.pop();
         let current = Current {
@@ -216,6 +220,8 @@ impl Wal {
             cut_after_header: None,
             closing_files: Vec::new(),
             closing: false,
+            loss,
+            forgetting: Forgetting::Not,
             read_bytes: found.bytes,
             stats: WalStats::default(),
             options,
@@ -308,6 +314,7 @@ impl Wal {
             }
             return None;
         }
+        let completion = self.complete_forgetting(completion)?;
         let Some(place) = self.in_flight.iter().position(|write| write.token == completion.token) else {
             let stranger = self.reread.complete(completion, &mut self.pool, &self.options);
             if stranger.is_none() {
@@ -425,6 +432,7 @@ impl Wal {
         self.check_stopped()?;
         self.start_writes(disk, now);
         self.start_mark(disk, now);
+        self.forget_loss(disk);
         self.reread.step(disk, &mut self.pool, &self.options);
         if self.works_ahead() {
             let needs =
@@ -793,7 +801,8 @@ impl Wal {
     pub fn closed(&self) -> bool {
         let written =
             self.queue.is_empty() && self.in_flight.is_empty() && self.again.is_empty() && !self.unmarked;
-        let busy = self.ahead.busy() || self.reread.segment().is_some() || !self.closing_files.is_empty();
+        let under_way = !self.closing_files.is_empty() || self.forgetting != Forgetting::Not;
+        let busy = self.ahead.busy() || self.reread.segment().is_some() || under_way;
         self.closing && written && !busy
     }
 

@@ -96,7 +96,7 @@ impl Before {
 }
 
 /// What a log holds after the batch with sequence number `seq`.
-fn content_at(appended: &[(u64, NewBatch)], seq: u64) -> Content {
+pub(crate) fn content_at(appended: &[(u64, NewBatch)], seq: u64) -> Content {
     let mut content = Content::default();
     for (_, batch) in appended.iter().take_while(|(appended, _)| *appended <= seq) {
         content.apply(batch.hard_state, &batch.entries);

@@ -80,8 +80,20 @@ impl Inode {
         self.change(Change::Length(bytes as usize));
     }
 
+    /// A disk puts a good sector in the place of a bad one that is written to.
+    fn remap(&mut self, change: &Change) {
+        if let Change::Write { offset, bytes } = change {
+            let written = *offset as u64..(offset + bytes.len()) as u64;
+            let left = |bad: &Range<u64>| {
+                [bad.start..bad.end.min(written.start), bad.start.max(written.end)..bad.end]
+            };
+            self.unreadable = self.unreadable.iter().flat_map(left).filter(|bad| !bad.is_empty()).collect();
+        }
+    }
+
     /// Makes a change visible.
     pub(super) fn change(&mut self, change: Change) {
+        self.remap(&change);
         apply(&mut self.visible, &change);
         self.pending.push(change);
     }
@@ -95,6 +107,7 @@ impl Inode {
 
     /// A change that is durable as soon as it is visible, whatever else is pending.
     pub(super) fn change_durably(&mut self, change: Change) {
+        self.remap(&change);
         apply(&mut self.visible, &change);
         apply(&mut self.durable, &change);
         // what was pending below it must not come over it later
@@ -119,6 +132,15 @@ impl Inode {
     pub(super) fn lie(&mut self, change: Change) {
         apply(&mut self.visible, &change);
         self.cache_lies = true;
+    }
+
+    /// A write that the medium does not have where it belongs, but at `elsewhere`, or nowhere. The cache has it.
+    pub(super) fn mislay(&mut self, change: Change, elsewhere: Option<usize>) {
+        if let (Change::Write { bytes, .. }, Some(offset)) = (&change, elsewhere) {
+            let there = bytes.len().min(self.durable.len().saturating_sub(offset));
+            self.durable.write(offset, &bytes[..there]);
+        }
+        self.lie(change);
     }
 
     /// Forgets what is only in the cache and clean.

@@ -10,7 +10,7 @@ use super::world::{InodeId, World};
 use crate::disk::map::beyond_the_end;
 use crate::disk::{BLOCK_BYTES, FileMap};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -21,17 +21,20 @@ pub(super) struct SimMap {
     inode: InodeId,
     /// What was given out, by page; a new one only where the page was written since.
     arena: Mutex<BTreeMap<u32, Vec<Arc<Block>>>>,
+    /// Pages that were populated: the cache keeps them, whatever becomes of the medium.
+    cached: Mutex<BTreeSet<u32>>,
 }
 
 impl SimMap {
     pub(super) fn new(world: Arc<Mutex<World>>, inode: InodeId) -> SimMap {
-        SimMap { world, inode, arena: Mutex::new(BTreeMap::new()) }
+        SimMap { world, inode, arena: Mutex::default(), cached: Mutex::default() }
     }
 }
 
 impl FileMap for SimMap {
     fn page(&self, page: u32) -> &[u8; BLOCK_BYTES] {
-        let now = self.world.lock().mapped_page(self.inode, page);
+        let is_cached = self.cached.lock().contains(&page);
+        let now = self.world.lock().mapped_page(self.inode, page, is_cached);
         // a real map would end the process
         let now = now.unwrap_or_else(|error| panic!("page {page} of a map was touched: {error}"));
         let mut arena = self.arena.lock();
@@ -48,7 +51,12 @@ impl FileMap for SimMap {
     fn populate(&self, first: u32, pages: u32) -> io::Result<()> {
         let end = first.checked_add(pages).ok_or_else(beyond_the_end)?;
         let world = self.world.lock();
-        (first..end).try_for_each(|page| world.mapped_page(self.inode, page).map(drop))
+        let mut cached = self.cached.lock();
+        (first..end).try_for_each(|page| {
+            world.mapped_page(self.inode, page, false)?;
+            cached.insert(page);
+            Ok(())
+        })
     }
 
     fn read_ahead(&self, _first: u32, pages: u32) {

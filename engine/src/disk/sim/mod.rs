@@ -19,7 +19,8 @@
 //!   there then. A snapshot ([`SimDisk::take_snapshot`]) keeps all blocks that there are: a file that shares them gives nothing
 //!   back.
 //! - Faults: the n-th operation fails, is cut short or cancelled; a failed sync loses some of what was pending and the
-//!   next one succeeds; a capacity that gives ENOSPC; bits flipped, sectors zeroed, bytes that cannot be read.
+//!   next one succeeds; a capacity that gives ENOSPC; bits flipped, sectors zeroed, bytes that cannot be read; writes that go
+//!   elsewhere or nowhere.
 //!
 //! A [`SimDisk`] is a handle: clones are the same disk. [`SimDisk::fork`] makes another disk with the same content,
 //! to see how it would look after a crash at this moment.
@@ -132,6 +133,12 @@ impl SimDisk {
         self.world.lock().fail_op(number, failure);
     }
 
+    /// The next write to a file is acknowledged, and the medium has it so many bytes further on, or nowhere; the page cache has it
+    /// where it belongs, for as long as that is kept.
+    pub fn mislay_write(&self, path: &Path, further: Option<u64>) {
+        self.world.lock().mislay_write(path, further);
+    }
+
     /// From the operation with this number on everything fails, as seen by a program whose machine goes down: that
     /// operation and all that were under way stay half done until [`SimDisk::power_cut`] or [`SimDisk::kill`].
     pub fn stop_at_op(&self, number: u64) {
@@ -218,7 +225,7 @@ impl SimDisk {
         self.world.lock().damage(path, start..start + SECTOR_BYTES, |sector| sector.fill(0));
     }
 
-    /// From now on reads and touches of these bytes fail with EIO.
+    /// From now on reads and touches of these bytes fail with EIO, until they are written to.
     ///
     /// # Panics
     /// There is no such file.

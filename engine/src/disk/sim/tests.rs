@@ -185,3 +185,20 @@ fn a_map_shows_what_is_visible_and_what_it_lent_stays_as_it_was() {
     let read = run(&mut disk, Op::Read { file, offset: 0, buf: IoBuf::zeroed(2 * BLOCK) });
     assert_eq!(read.expect_err("a bad sector").raw_os_error(), Some(libc::EIO));
 }
+
+#[test]
+fn a_mislaid_write_is_seen_until_the_cache_is_gone() {
+    for further in [None, Some(BLOCK as u64)] {
+        let mut disk = SimDisk::new(1);
+        let file = create(&mut disk, "/d/a");
+        run(&mut disk, Op::Allocate { file, bytes: 2 * BLOCK as u64 }).expect("allocated");
+        run(&mut disk, Op::SyncDir { dir: "/d".into() }).expect("synced");
+        run(&mut disk, Op::Sync { file }).expect("synced");
+        disk.mislay_write(Path::new("/d/a"), further);
+        run(&mut disk, Op::WriteDurable { file, offset: 0, buf: filled(7) }).expect("as it seems");
+        assert_eq!(disk.read_file(Path::new("/d/a")).expect("it is there")[0], 7);
+        disk.power_cut();
+        let left = disk.read_file(Path::new("/d/a")).expect("it is there");
+        assert_eq!((left[0], left[BLOCK]), (0, if further.is_some() { 7 } else { 0 }));
+    }
+}

@@ -77,6 +77,8 @@ pub(super) struct World {
     ops: u64,
     next_token: u64,
     failures: BTreeMap<u64, Failure>,
+    /// Files whose next write goes elsewhere, so many bytes further, or nowhere.
+    mislaid: BTreeMap<InodeId, Option<u64>>,
     stop_at: Option<u64>,
 }
 
@@ -103,6 +105,7 @@ impl Clone for World {
             pages_hinted: self.pages_hinted,
             next_token: self.next_token,
             failures: self.failures.clone(),
+            mislaid: self.mislaid.clone(),
             stop_at: self.stop_at,
         }
     }
@@ -179,6 +182,7 @@ impl World {
             pages_hinted: 0,
             next_token: 0,
             failures: BTreeMap::new(),
+            mislaid: BTreeMap::new(),
             stop_at: None,
         }
     }
@@ -222,6 +226,12 @@ impl World {
 
     pub(super) fn fail_op(&mut self, number: u64, failure: Failure) {
         self.failures.insert(number, failure);
+    }
+
+    pub(super) fn mislay_write(&mut self, path: &Path, further: Option<u64>) {
+        if let Some(&inode) = self.names.get(path) {
+            self.mislaid.insert(inode, further);
+        }
     }
 
     pub(super) fn stop_at_op(&mut self, number: u64) {
@@ -288,9 +298,11 @@ impl World {
     }
 
     /// A page as a map shows it.
-    pub(super) fn mapped_page(&self, inode: InodeId, page: u32) -> io::Result<Arc<Block>> {
+    pub(super) fn mapped_page(&self, inode: InodeId, page: u32, is_cached: bool) -> io::Result<Arc<Block>> {
         let inode = self.inodes.get(&inode).ok_or_else(|| errno(libc::ENOENT))?;
-        inode.readable(u64::from(page) * BLOCK_BYTES as u64, BLOCK_BYTES as u64)?;
+        if !is_cached {
+            inode.readable(u64::from(page) * BLOCK_BYTES as u64, BLOCK_BYTES as u64)?;
+        }
         inode.visible.block(page as usize).ok_or_else(beyond_the_end)
     }
 
@@ -508,9 +520,12 @@ impl World {
             self.write_partly(file, &change);
             return Err(full);
         }
+        let mislaid = self.inode_id(file).and_then(|id| self.mislaid.remove(&id));
         let inode = self.inode(file)?;
         inode.unshare(offset, buf.len());
-        if durable {
+        if let Some(further) = mislaid {
+            inode.mislay(change, further.map(|further| (offset + further) as usize));
+        } else if durable {
             inode.change_durably(change);
         } else {
             inode.change(change);
@@ -709,6 +724,7 @@ impl World {
     fn restart(&mut self) {
         self.open.clear();
         self.failures.clear();
+        self.mislaid.clear();
         self.stop_at = None;
         self.forget_unreachable();
     }

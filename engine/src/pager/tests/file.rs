@@ -284,6 +284,36 @@ fn a_page_of_an_earlier_life_is_refused_every_time_though_it_says_of_itself_what
     }
 }
 
+#[test]
+fn a_page_that_rots_after_it_was_read_and_left_memory_is_checked_when_it_comes_back() {
+    let map = Arc::new(TestMap::new());
+    let (pager, at, run) = written(&map);
+    let reader = pager.reader();
+    let guard = reader.read();
+    check(&guard, &at);
+    guard.run(TREE, &run).unwrap();
+    for id in [at.id, run.first] {
+        let mut bytes = Box::new(*map.page(id.0));
+        bytes[3_000] ^= 4;
+        map.put(id, bytes);
+        map.evict(id);
+    }
+    assert!(pager.map().unwrap().forget_evicted(0, 4_096));
+    let fault = guard.page(TREE, &at).unwrap_err().to_string();
+    assert!(fault.contains("as the page says") && fault.contains(&at.id.offset().to_string()), "{fault}");
+    assert!(guard.run(TREE, &run).is_err());
+}
+
+#[test]
+fn what_stayed_in_memory_is_not_checked_again() {
+    let map = Arc::new(TestMap::new());
+    let (pager, at, _) = written(&map);
+    check(&pager, &at);
+    assert!(pager.map().unwrap().forget_evicted(0, 4_096));
+    check(&pager, &at);
+    assert_eq!(map.populated(), 1);
+}
+
 fn with_crc(page: Page) -> [u8; PAGE_BYTES] {
     let mut bytes = page.0;
     bytes[..4].copy_from_slice(&page.computed_crc().to_le_bytes());

@@ -3,7 +3,7 @@
 use crate::disk::FileMap;
 use crate::pager::doubling::Doubling;
 use crate::pager::page::{PAGE_BYTES, Page, PageId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Mutex, OnceLock};
 
@@ -21,6 +21,8 @@ struct State {
     places: BTreeMap<u32, u32>,
     populated: u64,
     hinted: Vec<(u32, u32)>,
+    /// Pages that have left memory.
+    evicted: BTreeSet<u32>,
 }
 
 impl TestMap {
@@ -47,6 +49,11 @@ impl TestMap {
         state.places.insert(id.0, number);
     }
 
+    /// Lets a page leave memory until it is populated again.
+    pub(super) fn evict(&self, id: PageId) {
+        self.state.lock().expect("no test panics in here").evicted.insert(id.0);
+    }
+
     /// How many calls brought pages into memory.
     pub(super) fn populated(&self) -> u64 {
         self.state.lock().expect("no test panics in here").populated
@@ -69,9 +76,24 @@ impl FileMap for TestMap {
     }
 
     fn populate(&self, first: u32, pages: u32) -> io::Result<()> {
-        self.state.lock().expect("no test panics in here").populated += 1;
+        let mut state = self.state.lock().expect("no test panics in here");
+        state.populated += 1;
+        state.evicted.retain(|page| !(first..first + pages).contains(page));
+        drop(state);
         let missing = (first..first + pages).find(|page| self.number(*page).is_none());
         missing.map_or(Ok(()), |page| Err(io::Error::other(format!("page {page} was never written"))))
+    }
+
+    fn tell_in_memory(&self, first: u32, told: &mut [u8]) -> bool {
+        let state = self.state.lock().expect("no test panics in here");
+        told.iter_mut()
+            .zip(first..=u32::MAX)
+            .for_each(|(told, page)| *told = u8::from(!state.evicted.contains(&page)));
+        true
+    }
+
+    fn is_in_memory(&self, _page: u32) -> bool {
+        false
     }
 
     fn read_ahead(&self, first: u32, pages: u32) {

@@ -1,0 +1,261 @@
+//! Takes in what another store of this kind holds, version after version, in the order of their revisions.
+//!
+//! | version at | what becomes of it |
+//! |---|---|
+//! | above the compaction revision | it is made as a command would, and must come out as the other store has it |
+//! | the compaction revision | an entry, or a grave, with its record: watchers may begin there |
+//! | below it | an entry without a record, as the walk of compaction leaves it; nothing of a tombstone |
+//!
+//! What an unfinished compaction has left of a key goes when a newer version comes. The version before the oldest one kept is not known;
+//! where there was one, the revision before is named in its place, where nothing stands.
+
+use super::anew::REVISION_MAX;
+use super::apply::Mvcc;
+use super::cell::{
+    Body, Entry, Fields, Grave, KEY_IN_RECORD_MAX, Record, RecordKey, goes_to_run, revision_key,
+};
+use super::hash::sum_of;
+use super::lease::{TTL_SECONDS_MAX, attachment_key};
+use super::spine::Link;
+use crate::auth::Auth;
+use crate::command::PutRequest;
+use crate::error::ReadError;
+use crate::pager::page::{RunRef, TreeId};
+use crate::pager::{Paged, PagesMut};
+use crate::types::{Revision, Version};
+use bytes::Bytes;
+
+/// What was taken in so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Taken {
+    /// HashKV of what is visible, by what the other store has said.
+    pub hash: u32,
+    /// How many versions have come.
+    pub versions: u64,
+    last: Revision,
+}
+
+/// Why something cannot be of a whole history.
+type Odd = String;
+
+impl<P: PagesMut> Mvcc<P> {
+    /// Begins, in a store that is new. What is below `compacted` is hidden; nothing is if that is -1.
+    ///
+    /// # Errors
+    /// Why there can be no such store.
+    pub fn begin_taking(&mut self, compacted: i64) -> Result<(), Odd> {
+        if compacted > REVISION_MAX {
+            return Err(format!(
+                "history is compacted up to revision {compacted}, and there is none above {REVISION_MAX}"
+            ));
+        }
+        self.set_tells(false);
+        if compacted >= 0 {
+            let next = Revision { main: compacted + 1, sub: 0 };
+            self.standing.revision = compacted.max(1);
+            self.standing.compacted = compacted;
+            self.standing.compaction_done = compacted;
+            self.standing.compaction_next = next;
+            self.walk_begin = next;
+        }
+        Ok(())
+    }
+
+    /// Takes in a lease with its whole time.
+    ///
+    /// # Errors
+    /// Outside the fault met, inside why there can be no such lease.
+    pub fn take_lease(&mut self, id: i64, ttl: i64) -> Paged<Result<(), Odd>> {
+        match self.lease_grant(id, ttl) {
+            Ok(_) => Ok(Ok(())),
+            Err(ReadError::Refused(refusal)) => Ok(Err(format!("lease {id:x}: {refusal}"))),
+            Err(ReadError::Fault(fault)) => Err(fault),
+        }
+    }
+
+    /// Takes in the next version.
+    ///
+    /// # Errors
+    /// Outside the fault met, inside why it cannot follow what has come.
+    pub fn take_version(&mut self, version: &Version, taken: &mut Taken) -> Paged<Result<(), Odd>> {
+        let revision = version.revision;
+        if !(1..=REVISION_MAX).contains(&revision.main) {
+            return Ok(Err(format!("there is no revision {revision}")));
+        }
+        if revision <= taken.last {
+            return Ok(Err(format!("revision {revision} comes after {}", taken.last)));
+        }
+        let kv = &version.kv;
+        let begun = if kv.version == 1 { revision.main } else { 1 };
+        let is_sound = (begun..=revision.main).contains(&kv.create_revision) && kv.version > 0;
+        if !(version.tombstone || is_sound && kv.mod_revision == revision.main) {
+            let text = format!("version {} since {} of {}", kv.version, kv.create_revision, kv.mod_revision);
+            return Ok(Err(format!("key {:?} at revision {revision}: {text} cannot be", kv.key)));
+        }
+        if revision.main <= self.standing.compacted {
+            self.keep(version, taken)?;
+        } else {
+            let follows = Revision { main: self.standing.revision + 1, sub: 0 };
+            let goes_on = Revision { sub: taken.last.sub + 1, ..taken.last };
+            let is_next = revision == follows || (taken.last.main == revision.main && revision == goes_on);
+            if !is_next {
+                return Ok(Err(format!("revision {revision} comes where {follows} is due")));
+            }
+            if let Err(odd) = self.make(version, taken)? {
+                return Ok(Err(odd));
+            }
+        }
+        taken.last = revision;
+        taken.versions += 1;
+        Ok(Ok(()))
+    }
+
+    /// Ends it: users and roles are those of the other store. Keys whose lease is not there do not end, as there; they are given one that
+    /// does not end either, and these leases are told.
+    ///
+    /// # Errors
+    /// The fault met.
+    pub fn end_taking(&mut self, auth: Auth) -> Paged<Vec<i64>> {
+        self.set_tells(true);
+        let leases = self.view().leases_with_keys()?;
+        let mut made = Vec::new();
+        for id in leases {
+            if self.view().lease_times(id)?.is_none() {
+                // nothing else can be wrong with it
+                let _ = self.take_lease(id, TTL_SECONDS_MAX)?;
+                made.push(id);
+            }
+        }
+        if auth != Auth::default() {
+            self.put_auth(auth)?;
+        }
+        Ok(made)
+    }
+
+    /// Above the compaction revision.
+    fn make(&mut self, version: &Version, taken: &mut Taken) -> Paged<Result<(), Odd>> {
+        let Version { revision, tombstone, kv } = version;
+        let odd = |what: &str| Ok(Err(format!("key {:?} at revision {revision}: {what}", kv.key)));
+        if *tombstone {
+            if self.view().entry(&kv.key)?.is_none() {
+                return odd("it is deleted and was not there");
+            }
+            let mut writer = self.writer_at(*revision);
+            writer.delete_attached(&kv.key)?;
+            writer.finish();
+        } else {
+            let put = PutRequest {
+                key: kv.key.clone(),
+                value: kv.value.clone(),
+                lease: kv.lease,
+                ..PutRequest::default()
+            };
+            let mut writer = self.writer_at(*revision);
+            writer.put(&put)?;
+            writer.finish();
+            let entry = self.view().read(TreeId::Keys, Entry::read(&self.scratch.entry))?;
+            let made = self.view().read(TreeId::Keys, entry.body.fields())?;
+            let is_same = (made.create_revision, made.mod_revision, made.version)
+                == (kv.create_revision, kv.mod_revision, kv.version);
+            if !is_same {
+                return odd(&format!(
+                    "version {} since {}, where {} since {} is due",
+                    kv.version, kv.create_revision, made.version, made.create_revision
+                ));
+            }
+        }
+        taken.hash = taken.hash.wrapping_add(sum_of(*revision, *tombstone, kv));
+        Ok(Ok(()))
+    }
+
+    /// At or below the compaction revision.
+    fn keep(&mut self, version: &Version, taken: &mut Taken) -> Paged<()> {
+        let Version { revision, tombstone, kv } = version;
+        self.forget(&kv.key, taken)?;
+        let is_told = revision.main == self.standing.compacted;
+        let has_previous = *tombstone || kv.version > 1;
+        let mut value = Vec::new();
+        if *tombstone {
+            if is_told {
+                Grave::put(&mut value, *revision, Link::FIRST.number, &[]);
+                self.insert(TreeId::Deleted, &kv.key, &value)?;
+                self.record(*revision, &kv.key, true, true, &Body { bytes: &[], run: None })?;
+            }
+            return Ok(());
+        }
+        let run =
+            goes_to_run(kv.key.len(), kv.value.len()).then(|| self.pages.new_run(TreeId::Keys, &kv.value));
+        let fields = Fields {
+            create_revision: kv.create_revision,
+            mod_revision: revision.main,
+            version: kv.version,
+            value: if run.is_some() { &[] } else { &kv.value },
+            lease: kv.lease,
+        };
+        Entry::put(&mut value, revision.sub, Link::FIRST.number, has_previous, &[], &fields, run.as_ref());
+        self.insert(TreeId::Keys, &kv.key, &value)?;
+        if is_told {
+            let mut body = Vec::new();
+            fields.put(&mut body);
+            self.record(*revision, &kv.key, false, has_previous, &Body { bytes: &body, run })?;
+        }
+        if kv.lease != 0 {
+            let mut attachment = Vec::new();
+            attachment_key(kv.lease, &kv.key, &mut attachment);
+            self.insert(TreeId::LeaseKeys, &attachment, &[])?;
+        }
+        taken.hash = taken.hash.wrapping_add(sum_of(*revision, false, kv));
+        Ok(())
+    }
+
+    fn record(
+        &mut self,
+        revision: Revision,
+        key: &[u8],
+        tombstone: bool,
+        has_previous: bool,
+        body: &Body<'_>,
+    ) -> Paged<()> {
+        let previous = has_previous.then_some(Revision { main: revision.main - 1, sub: 0 });
+        let key = if key.len() <= KEY_IN_RECORD_MAX {
+            RecordKey::Inline(key)
+        } else {
+            RecordKey::Run(self.pages.new_run(TreeId::Revisions, key))
+        };
+        let mut value = Vec::new();
+        Record { revision, tombstone, previous, skip: None, key, previous_body: None, body: *body }
+            .put(&mut value);
+        self.insert(TreeId::Revisions, &revision_key(revision), &value)
+    }
+
+    /// Removes what has come of a key, which a newer version hides.
+    fn forget(&mut self, key: &Bytes, taken: &mut Taken) -> Paged<()> {
+        let mut value = Vec::new();
+        if self.trees[TreeId::Deleted.place()].is_some() && self.take(TreeId::Deleted, key, &mut value)? {
+            let grave = self.view().read(TreeId::Deleted, Grave::read(&value))?;
+            return self.forget_record(grave.revision, None);
+        }
+        if !self.take(TreeId::Keys, key, &mut value)? {
+            return Ok(());
+        }
+        let (revision, run, kv) = {
+            let view = self.view();
+            let entry = view.read(TreeId::Keys, Entry::read(&value))?;
+            (entry.revision, entry.body.run, view.key_value(key, &entry.body)?)
+        };
+        taken.hash = taken.hash.wrapping_sub(sum_of(revision, false, &kv));
+        if kv.lease != 0 {
+            let mut attachment = Vec::new();
+            attachment_key(kv.lease, key, &mut attachment);
+            self.remove(TreeId::LeaseKeys, &attachment)?;
+        }
+        self.forget_record(revision, run)
+    }
+
+    /// Removes a record, if there is one, and frees what it shares with an entry that is gone.
+    fn forget_record(&mut self, revision: Revision, shared: Option<RunRef>) -> Paged<()> {
+        let [key, _shared, previous] = self.drop_record(revision)?.unwrap_or_default();
+        [key, shared, previous].iter().flatten().for_each(|run| self.pages.free_run(run));
+        Ok(())
+    }
+}
