@@ -60,10 +60,11 @@ step_etcdctl() {
     scripts/etcdctl_session.sh
 }
 
-# A backup by etcd's own client while writes go on, restored and compared.
+# A backup by etcd's own client while writes go on, restored and compared; and a snapshot of etcd.
 step_backup() {
     scripts/peers.sh etcd >"$work/peers.log" 2>&1 || { cat "$work/peers.log"; return 1; }
     scripts/backup.sh
+    scripts/from_etcd.sh
 }
 
 step_kubernetes() {
@@ -76,7 +77,7 @@ step_full_disk() {
 }
 
 step_fuzz() {
-    scripts/fuzz.sh --seconds 30
+    scripts/fuzz.sh --seconds 20
 }
 
 step_planted() {

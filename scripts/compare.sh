@@ -13,6 +13,7 @@
 # to be measured.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+if [[ " $* " =~ " -h "|" --help " ]]; then sed -n '2,/^set /{/^set /!s/^# \{0,1\}//p}' "scripts/${0##*/}" && exit; fi
 
 command="scripts/compare.sh${*:+ $*}"
 if [[ -z ${COFFER_BIN:-} || -z ${COFFER_BENCH:-} ]]; then

@@ -63,7 +63,7 @@ e2e+='|TestStartWatcherFromCompactedRevision'
 e2e+=')$'
 # cases of these, by name
 left_out='.*/(corrupt)'
-robustness='^TestRobustnessExploratory$/.*/^ClusterOfSize1$'
+robustness='^TestRobustnessExploratory$/.*/^ClusterOfSize(1|3)$'
 
 # run NAME EXPRESSION [OPTIONS]
 run() {

@@ -5,7 +5,7 @@
     scripts/join.py --away 35 --keys 250000 --value-bytes 4000 --rate 2000
 
 With --away one of three members is stopped for so long instead, and how long it takes until it has what the leader has. With
---lose-pages it has lost its page file meanwhile.
+--lose-pages it has lost its page file meanwhile, with --lose-log its log.
 
 COFFER_BIN and COFFER_BENCH name the binaries (default target/release). All runs on this machine and on one disk: a round first puts
 without a joining member, to tell what the machine itself makes puts wait. The puts come at a fixed rate, whatever the answers take, from
@@ -138,13 +138,15 @@ def away(members, asked):
     follower.stop()
     if asked.lose_pages:
         (follower.directory / "pages").unlink()
+    if asked.lose_log:
+        shutil.rmtree(follower.directory / "wal")
     time.sleep(asked.away)
     lacks = leader.applied() - had
     follower.start(members, "new")
     begun = time.monotonic()
     while True:
         has, wanted = follower.applied(), leader.applied()
-        if has and wanted and has + SAME_ENTRIES >= wanted:
+        if has and wanted and has + min(SAME_ENTRIES, asked.rate) >= wanted:
             break
         most = max(most, leader.memory())
         time.sleep(0.1)
@@ -178,6 +180,7 @@ def main():
     parser.add_argument("--seconds", type=int, default=180)
     parser.add_argument("--away", type=int)
     parser.add_argument("--lose-pages", action="store_true")
+    parser.add_argument("--lose-log", action="store_true")
     asked = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=os.environ.get("TMPDIR", "/var/tmp")) as directory:
         if asked.away:

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The long runs: what is too slow for every change, run before a release and by hand; prints the counts to quote.
 #
-#   scripts/long.sh            all, about two hours on two cores
+#   scripts/long.sh            all, about three hours on two cores
 #   scripts/long.sh kill fuzz  these alone
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -11,6 +11,12 @@ export COFFER_BIN=$CARGO_TARGET_DIR/ci/coffer
 
 # Every long variant of the tests: more crash points, random flips on 1 MiB segments, all seeds of the simulator.
 run_tests() { COFFER_LONG=1 cargo test --profile ci --workspace -- --nocapture; }
+
+# Simulated clusters: many clients at once, many faults, and one member that crashes all the time.
+run_simulate() {
+    cargo build --profile ci -p coffer-raftlog --example simulate
+    for kind in members clients crashes; do "$CARGO_TARGET_DIR/ci/examples/simulate" 600 "$kind"; done
+}
 
 # kill -9 of the real binary under load: at least 100 cycles over at least a million acknowledged puts.
 run_kill() {
@@ -52,7 +58,7 @@ run_suite() {
 # 8 GB of live data, killed and started with cold caches.
 run_restart() { COFFER_BIN='' scripts/restart.sh --gb 8; }
 
-runs=(tests kill faults fuzz address planted peers suite restart)
+runs=(tests simulate kill faults fuzz address planted peers suite restart)
 if (($#)); then runs=("$@"); fi
 for run in "${runs[@]}"; do
     echo "=== $run"

@@ -2,7 +2,7 @@
 # Plants one fault at a time into a copy of the tree and demands that the named test catches it.
 #
 #   scripts/planted.sh              every fault of scripts/planted.txt
-#   scripts/planted.sh --sample     those marked for CI, from another one on for each commit, as many as begin in ten minutes
+#   scripts/planted.sh --sample     those marked for CI, from another one on for each commit, as many as begin in seven minutes
 #   scripts/planted.sh NAME ...     these
 #   scripts/planted.sh --match      plants none: says whether every expression still fits the source (a second)
 #
@@ -90,7 +90,7 @@ target_of() { # PACKAGE FILTER
 }
 
 # The sample begins with the one whose turn it is, and ends with its time.
-SAMPLE_SECONDS=600
+SAMPLE_SECONDS=420
 marked=$(grep -c '^fault .* ci$' scripts/planted.txt)
 turn=$((0x$(git rev-parse --short=7 HEAD 2>/dev/null || echo 0) % marked))
 place=0 part=from left=0

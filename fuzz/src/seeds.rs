@@ -22,8 +22,10 @@ fn write_all(dir: &Path) -> io::Result<()> {
     let users = coffer_engine::command::samples::sample_users();
     write(dir, "command_decode", [coffer_engine::command::samples::sample_encodings(), users].concat())?;
     write(dir, "credentials", coffer_server::fuzz::credential_seeds())?;
+    write(dir, "etcd_database", coffer_server::fuzz::etcd_database_seeds())?;
     write(dir, "wal_read", coffer_engine::wal::fuzz::seeds())?;
     write(dir, "page_decode", pages())?;
+    write(dir, "simulation", coffer_raftlog::sim::fuzz::seeds())?;
     write(dir, "store_vs_model", coffer_engine::store::fuzz::seeds())?;
     write(dir, "grpc_request", requests())
 }

@@ -10,17 +10,21 @@
 //! Ended anywhere, the next start begins with 1 again. An image whose last entry the log has is a checkpoint like any other: what
 //! comes after it in the log is applied again. One that is ahead of the log takes the place of all entries. So does one whose last
 //! entry is of a later term than a longer log's: what goes on there was never agreed on, and it goes, because the image's last entry
-//! is written as the log's. An image older than the log's newest checkpoint is of no use and goes. Term and vote stay in the log all
+//! is written as the log's. A damaged log is mended before, and what it lacks is noted; so it is for a member that has served and
+//! has no log at all any more. An image older than the log's newest checkpoint is of no use and goes. Term and vote stay in the log all
 //! the time: a member never votes twice.
 
 use crate::error::Error;
+use crate::mending;
 use crate::recovery::RecoveryOptions;
 use bytes::Bytes;
 use coffer_engine::Micros;
+use coffer_engine::command::Member;
 use coffer_engine::disk::Disk;
 use coffer_engine::error::Fault;
 use coffer_engine::snapshot::{Arrived, remove_left};
-use coffer_engine::wal::{LogEntry, NewBatch, Opened, Wal};
+use coffer_engine::store::Durable;
+use coffer_engine::wal::{LogEntry, Loss, NewBatch, Opened, Wal};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,12 +43,34 @@ pub fn adopt(
         return Ok(false);
     }
     // one that is none is told of below
-    let applied = Arrived::open(image).map_or(0, |image| image.head().standing.applied);
-    let mut log = Log::default();
-    let (mut wal, opened) = Wal::open(disk, options.wal.clone(), clock(), &mut |batch| {
-        log.take(&batch.entries, applied);
-        Ok(())
-    })?;
+    let standing = Arrived::open(image).map(|image| image.head().standing).unwrap_or_default();
+    let applied = standing.applied;
+    let mut open = |disk: &mut dyn Disk| -> Result<(Wal, Opened, Log), Error> {
+        let mut log = Log::default();
+        let (wal, opened) = Wal::open(disk, options.wal.clone(), clock(), &mut |batch| {
+            log.take(&batch.entries, applied);
+            Ok(())
+        })?;
+        Ok((wal, opened, log))
+    };
+    let (mut wal, opened, log) = match open(disk) {
+        Err(error) => {
+            let pages = Durable { tx: 0, applied, applied_term: standing.applied_term };
+            let may_lose =
+                members(disk, image).any(|member| member.id != options.member_id && !member.is_learner);
+            if !mending::mend(disk, options, pages, may_lose, &error)? {
+                return Err(error);
+            }
+            open(disk)?
+        }
+        opened => opened?,
+    };
+    // one that has told where clients find it has served before
+    let mut members = members(disk, image);
+    if opened.fresh && members.any(|member| member.id == options.member_id && !member.client_urls.is_empty())
+    {
+        wal.note_loss(disk, Loss::Unknown)?;
+    }
     let made = match page_file(image, options, &log, &opened) {
         Ok(made) => made,
         Err(Fault::Io { operation, path, offset, source }) => {
@@ -76,6 +102,12 @@ pub fn adopt(
     remove(image)?;
     tracing::info!(applied, file = %pages.display(), "took the image of another member in place of the page file");
     Ok(true)
+}
+
+/// The members that an image knows.
+fn members(disk: &mut dyn Disk, image: &Path) -> impl Iterator<Item = Member> + use<> {
+    let cluster = Arrived::open(image).and_then(|image| image.cluster(disk)).unwrap_or_default();
+    cluster.members.into_values()
 }
 
 /// What the log holds.

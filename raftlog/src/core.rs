@@ -23,6 +23,7 @@ mod others;
 mod proposing;
 
 use crate::applier::{self, Gave, SLICE_ENTRIES_MAX};
+use crate::digest::{Digest, Span, Votes};
 use crate::driver::{Driver, DriverOptions, Standing};
 use crate::durations::{CHECKPOINT_US_FIRST, Compactions, DurationBuckets, bucket};
 use crate::error::Error;
@@ -36,7 +37,7 @@ use crate::reads::Reads;
 use crate::ready::ToPersist;
 use crate::recovery::Recovered;
 use crate::slots::{Answers, Asker, Slots};
-use crate::storage::{BadAppend, entry_bytes, to_log_entry};
+use crate::storage::{BadAppend, entry_bytes, from_log_entry, to_log_entry};
 use crate::transport::Envelope;
 use coffer_engine::Micros;
 use coffer_engine::command::{MemberChange, Origin, Reply};
@@ -152,6 +153,12 @@ pub struct Core {
     /// The log is kept until then for members of whom nothing is known.
     keeps_more_until: Option<Micros>,
     entries_read_again: u64,
+    /// What this member's changes sum up to, what a leader wants compared in its term, and what others said of its own sum.
+    digest: Digest,
+    to_compare: Option<(u64, Span)>,
+    votes: Votes,
+    /// Up to this revision most others have come to something else.
+    strayed: Option<u64>,
     to_apply: VecDeque<Entry>,
     leases_expired: u64,
     /// The compaction under way is as old as that.
@@ -174,8 +181,11 @@ impl Core {
     /// # Errors
     /// [`Error::Unusable`] if raft refuses its configuration; a fault of the store.
     pub fn new(recovered: Recovered, options: CoreOptions, now: Micros) -> Result<Core, Error> {
-        let Recovered { wal, store, view, replayed, .. } = recovered;
-        let driver = Driver::new(view, options.driver.clone())?;
+        let Recovered { wal, store, view, replayed, rest, .. } = recovered;
+        let mut driver = Driver::new(view, options.driver.clone())?;
+        if let Some(loss) = wal.loss() {
+            driver.owe(loss, rest.into_iter().map(from_log_entry));
+        }
         let logged = LoggedStore::new(wal, store, options.dirty_bytes, replayed.bytes, now)?;
         let mut core = Core {
             slots: Slots::default(),
@@ -197,6 +207,10 @@ impl Core {
             own_change: None,
             keeps_more_until: None,
             entries_read_again: 0,
+            digest: Digest::new(logged.store().reader().position().revision),
+            to_compare: None,
+            votes: Votes::default(),
+            strayed: None,
             to_apply: VecDeque::new(),
             leases_expired: 0,
             compaction_begun: logged.store().is_compacting().then_some(now),
@@ -215,6 +229,7 @@ impl Core {
             logged,
         };
         core.note_standing(now);
+        core.ask_what_is_lost();
         core.logged.note_checkpoint();
         Ok(core)
     }
@@ -257,6 +272,12 @@ impl Core {
     /// Asks for a checkpoint, soon. It pauses as usual: who writes goes first.
     pub fn request_checkpoint(&mut self) {
         self.logged.store_mut().hasten_checkpoint();
+    }
+
+    /// As if this member had come to other data than the rest.
+    #[cfg(feature = "sim")]
+    pub fn stray(&mut self) {
+        self.digest.stray();
     }
 
     /// Asks that pages be moved toward the page file's head and its end be cut; [`Core::is_moving`] says when that is over.
@@ -315,6 +336,7 @@ impl Core {
             proposals_failed: self.slots.failed() + self.forwards.failed() + self.turned_away,
             proposals_pending: self.proposals_pending(),
             leases_expired: self.leases_expired,
+            lacks_entries: self.logged.wal().loss().is_some(),
         }
     }
 
@@ -387,6 +409,9 @@ impl Core {
     fn step_inner(&mut self, disk: &mut dyn Disk, now: Micros, out: &mut Output) -> Result<Next, Error> {
         if self.stopped {
             return Err(Error::Fault(Fault::Stopped));
+        }
+        if let Some(revision) = self.strayed {
+            return Err(Error::Strayed { revision });
         }
         self.logged.step_log(disk, now)?;
         self.take_durable(now, &mut out.messages);
@@ -472,10 +497,12 @@ impl Core {
         } else {
             self.own_change = self.own_change();
             self.driver.tick();
+            self.ask_what_is_lost();
             self.forward_again(now);
             if leads {
                 self.ask_to_hold(now);
                 self.tell_lease_clock(now);
+                self.compare_changes();
                 self.look_after_those_behind(now);
             }
             self.keep_for_followers(now);
@@ -617,7 +644,11 @@ impl Core {
         self.answers.published();
         if let Some(events) = &slice.published.events {
             self.answers.events(events);
+            if !alone {
+                self.digest.take(events);
+            }
         }
+        self.say_whether_it_is_the_same();
         if slice.compacted && self.logged.store().is_compacting() {
             self.compaction_begun.get_or_insert(now);
         }

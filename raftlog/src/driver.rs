@@ -7,19 +7,21 @@
 //! - A sole voter campaigns at once and never while its own log is not yet durable (raft-rs asserts that).
 //! - A leader whose disk stands still hands over ([`Driver::hand_over`]) and falls silent.
 //! - A late rejection of entries that a follower has acknowledged since is dropped: raft-rs would send on from before them.
+//! - One whose log has lost entries helps nobody to lead who lacks them, too ([`crate::debt`]).
 //! - Commit indexes travel with the next append; alone only when nothing else is to be sent
 //!   ([`Driver::tell_commit`]).
 //!
 //! What comes out of raft-rs (entries to write, messages to hold or send, entries to apply) is [`crate::ready`]'s.
 
 use crate::conf_change;
+use crate::debt::{Agreed, Debt, End, Has, Rest};
 use crate::error::Error;
 use crate::logging;
 use crate::ready::Outbox;
 use crate::storage::{LogView, entry_bytes};
 use crate::transport::Refused;
 use coffer_engine::command::MemberChange;
-use coffer_engine::wal::HardState;
+use coffer_engine::wal::{HardState, Loss};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, RawNode, StateRole, Storage};
 
@@ -75,6 +77,12 @@ pub struct Driver {
     ticks: u32,
     /// The last term in which this member, leading, has told another one to take over.
     handed_over_in: u64,
+    /// The last term that this member may have been in before it started.
+    earlier_term: u64,
+    debt: Option<Debt>,
+    /// Of a log that had lost entries at the start.
+    agreed: Option<Agreed>,
+    rest: Rest,
 }
 
 /// Where raft stands.
@@ -134,6 +142,10 @@ impl Driver {
             last_at_tick: 0,
             ticks: 0,
             handed_over_in: 0,
+            earlier_term: hard_state.term,
+            debt: None,
+            agreed: None,
+            rest: Rest::default(),
         };
         if driver.standing().sole_voter {
             driver.campaign();
@@ -146,6 +158,138 @@ impl Driver {
             driver.raw.raft.election_elapsed = driver.options.election_ticks as usize - heard_by;
         }
         Ok(driver)
+    }
+
+    /// The log has lost entries that this member may have acknowledged, and has `rest` behind them. To be told before anything else.
+    pub fn owe(&mut self, loss: Loss, rest: impl Iterator<Item = Entry>) {
+        self.rest = Rest::new(rest);
+        (self.debt, self.agreed) = (Some(Debt::of(loss)), Some(Agreed::default()));
+        self.settle_debt();
+    }
+
+    /// Whether it lacks some of them still.
+    pub fn owes(&self) -> bool {
+        self.debt.is_some()
+    }
+
+    /// Whether this member knows its term and vote; as long as it does not, it says nothing about them.
+    pub fn knows_vote(&self) -> bool {
+        self.debt.as_ref().is_none_or(Debt::knows_vote)
+    }
+
+    /// Whether this member may have led in that term before it started: what it took then it does not know.
+    pub fn may_have_led(&self, term: u64) -> bool {
+        !self.knows_vote() || term <= self.earlier_term
+    }
+
+    /// Whether all is on its disk again that was lost; then that is forgotten.
+    pub fn pay_debt(&mut self) -> bool {
+        let log = &self.raw.raft.raft_log;
+        let end = (log.term(log.persisted).unwrap_or(0), log.persisted);
+        let is_paid = self.debt.take_if(|debt| debt.is_paid(end)).is_some();
+        if is_paid {
+            self.rest = Rest::default();
+        }
+        is_paid
+    }
+
+    /// Whether entries are taken from others without a leader.
+    pub fn takes_gifts(&self) -> bool {
+        self.debt.as_ref().is_some_and(Debt::knows_vote) && self.raw.raft.leader_id == raft::INVALID_ID
+    }
+
+    /// What follows on a log that ends at `end`, and has all of the leader's up to `sure`: an append that is none.
+    pub fn gift(&self, end: End, sure: u64) -> Option<Message> {
+        let log = &self.raw.raft.raft_log;
+        let behind = |(term, index): End| {
+            let context = raft::GetEntriesContext::empty(false);
+            let entries =
+                log.entries(index + 1, APPEND_BYTES, context).ok().filter(|entries| !entries.is_empty());
+            entries.map(|entries| (term, index, entries))
+        };
+        let known = log.match_term(end.1, end.0).then(|| behind(end)).flatten();
+        let rest =
+            || Some((end.0, end.1, self.rest.after(end, APPEND_BYTES))).filter(|(.., rest)| !rest.is_empty());
+        // what the other one has behind that is older
+        let other = || behind((log.term(sure).ok()?, sure)).filter(|_| self.end() > end);
+        let (log_term, index, entries) = known.or_else(rest).or_else(other)?;
+        let term = self.raw.raft.term;
+        Some(Message {
+            msg_type: MessageType::MsgAppend,
+            term,
+            log_term,
+            index,
+            entries: entries.into(),
+            ..Message::default()
+        })
+    }
+
+    /// Takes such entries, if they make this log longer; whether they did.
+    pub fn take_gift(&mut self, gift: &Message) -> bool {
+        let (end, takes) = (self.end(), self.takes_gifts());
+        let raft = &mut self.raw.raft;
+        let (term, log) = (raft.term, &mut raft.raft_log);
+        let last = gift.entries.last().map_or((0, 0), |last| (last.term, last.index));
+        if !takes || last <= end || last.0 > term {
+            return false;
+        }
+        let conflict = log.find_conflict(&gift.entries);
+        let committed = log.committed;
+        (conflict == 0 || conflict > committed)
+            && log.maybe_append(gift.index, gift.log_term, committed, &gift.entries).is_some()
+    }
+
+    /// The same, of what this member has left itself.
+    pub fn take_own_rest(&mut self) -> bool {
+        let (log_term, index) = self.end();
+        let entries = self.rest.after((log_term, index), APPEND_BYTES);
+        self.take_gift(&Message { log_term, index, entries: entries.into(), ..Message::default() })
+    }
+
+    /// The end of this member's log.
+    pub fn end(&self) -> End {
+        let log = &self.raw.raft.raft_log;
+        (log.last_term(), log.last_index())
+    }
+
+    /// Another member has lost what came after entry `sure`, or some of it: nothing behind that counts as acknowledged by it. Gives
+    /// what this one has, if it knows.
+    pub fn lacks(&mut self, member: u64, sure: u64) -> Option<Has> {
+        let raft = &mut self.raw.raft;
+        if raft.state == StateRole::Leader
+            && let Some(progress) = raft.mut_prs().get_mut(member).filter(|progress| progress.matched > sure)
+        {
+            progress.matched = sure;
+            progress.become_probe();
+        }
+        let (term, end) = (self.raw.raft.term, self.end());
+        match &self.debt {
+            Some(debt) => debt.has(term, end),
+            None => Some(Has { term, end, is_whole: true }),
+        }
+    }
+
+    /// Another member has told what it has.
+    pub fn hear_what_another_has(&mut self, member: u64, has: Has) {
+        if let Some(debt) = &mut self.debt {
+            debt.hear(member, has);
+            self.settle_debt();
+        }
+    }
+
+    fn settle_debt(&mut self) {
+        let me = self.options.member_id;
+        let others: Vec<u64> = self.voters().into_iter().filter(|&voter| voter != me).collect();
+        let Some(term) = self.debt.as_mut().and_then(|debt| debt.settle(&others)) else { return };
+        let raft = &mut self.raw.raft;
+        if term > raft.term {
+            raft.become_follower(term, raft::INVALID_ID);
+        }
+        if raft.vote == raft::INVALID_ID {
+            // it may have voted in this term: nobody else gets it
+            raft.vote = me;
+        }
+        self.earlier_term = raft.term;
     }
 
     /// Where raft stands.
@@ -382,6 +526,9 @@ impl Driver {
     }
 
     fn campaign(&mut self) {
+        if self.debt.is_some() {
+            return;
+        }
         self.campaigns += 1;
         // refused only if this member may not lead, and then nothing follows
         let _ = self.raw.campaign();
@@ -392,6 +539,11 @@ impl Driver {
         let standing = self.standing();
         self.last_at_tick = standing.last;
         self.ticks = self.ticks.saturating_add(1);
+        if self.debt.is_some() {
+            // a leader that is heard of no more must not keep it from voting
+            self.raw.raft.election_elapsed += 1;
+            return;
+        }
         if standing.sole_voter && !standing.leads {
             // raft-rs asserts that a sole voter's log is durable when it wins
             if self.raw.raft.raft_log.persisted == standing.last {
@@ -410,10 +562,25 @@ impl Driver {
     ///
     /// # Errors
     /// Why it was dropped: it would have made raft-rs abort or contradicts what is committed here.
-    pub fn step(&mut self, message: Message) -> Result<(), Refused> {
+    pub fn step(&mut self, mut message: Message) -> Result<(), Refused> {
+        if let Some(agreed) = &self.agreed
+            && message.get_msg_type() == MessageType::MsgHeartbeat
+        {
+            message.commit = agreed.committed(&message, self.raw.raft.raft_log.committed);
+        }
         self.check(&message)?;
-        if self.is_late_rejection(&message) || self.may_have_promised(&message) {
+        let is_let_in = self.debt.as_ref().is_none_or(|debt| debt.lets_in(&message));
+        if !is_let_in || self.is_late_rejection(&message) || self.may_have_promised(&message) {
             return Ok(());
+        }
+        let log = &self.raw.raft.raft_log;
+        if let Some(agreed) = &mut self.agreed
+            && message.get_msg_type() == MessageType::MsgAppend
+            // of one that begins before the commit index raft-rs takes nothing
+            && message.index >= log.committed
+            && log.match_term(message.index, message.log_term)
+        {
+            agreed.take(&message);
         }
         // what raft-rs refuses from here on (a response from one that was removed) needs no answer
         let _ = self.raw.step(message);

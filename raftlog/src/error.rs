@@ -19,6 +19,11 @@ pub enum Error {
         /// How that is known, in brackets, or nothing.
         context: String,
     },
+    /// This member has come to other data than most, though they applied the same entries.
+    Strayed {
+        /// Up to which revision that was found.
+        revision: u64,
+    },
     /// What the log says cannot be, though every checksum is right.
     Damaged(String),
     /// The data belong to another cluster or member.
@@ -39,6 +44,11 @@ impl fmt::Display for Error {
                 f,
                 "the log lacks entries {first} to {last}, which were acknowledged{context}: this member cannot go on \
                  without them"
+            ),
+            Error::Strayed { revision } => write!(
+                f,
+                "the data up to revision {revision} are not those of most members, though all applied the same entries: this \
+                 member's data are wrong, and it serves them no more"
             ),
             Error::Damaged(text) | Error::WrongOwner(text) | Error::Unusable(text) => f.write_str(text),
         }

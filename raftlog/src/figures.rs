@@ -29,6 +29,8 @@ pub struct Status {
     pub proposals_pending: u64,
     /// Leases that were ended because their time was up.
     pub leases_expired: u64,
+    /// Whether the log has lost entries that are not there again yet.
+    pub lacks_entries: bool,
 }
 
 in_numbers!(Status {
@@ -42,6 +44,7 @@ in_numbers!(Status {
     proposals_failed,
     proposals_pending,
     leases_expired,
+    lacks_entries,
 });
 
 /// All of them.

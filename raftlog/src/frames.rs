@@ -10,13 +10,22 @@
 //! | 37 behind | term, first index that the leader has | |
 //! | 38 hold | boot, round, term | |
 //! | 39 held | boot, round, term | |
+//! | 40 lacks | boot, last index that is sure, last term, last index, 1 if nobody leads | |
+//! | 41 has | boot, term, last term, last index, 1 if nothing is lost | |
+//! | 42 gift | as an append | as an append |
+//! | 43 sum | term, from, to, sum | |
+//! | 44 compared | term, to, 1 if it is the same | |
+//! | 45 stray | term, to | |
 //!
 //! A forward is for the leader of its term alone; what becomes of it: [`crate::forwards`]. Asking and telling are the rounds
-//! of linearizable reads: [`crate::reads`]; holding and held is how a leader does without: `promises`.
+//! of linearizable reads: [`crate::reads`]; holding and held is how a leader does without: `promises`. Lacking and having is for
+//! a member whose log has lost entries: [`crate::debt`]; sums say whether members have come to the same: [`crate::digest`].
 
+use crate::debt::{End, Has};
+use crate::digest::Span;
 use crate::forwards::Errand;
 use crate::proposal::{Busy, Proposal};
-use crate::transport::{Head, KIND_FORWARD, Refused, raft_message, seal, unseal};
+use crate::transport::{Head, KIND_APPEND, KIND_FORWARD, KIND_GIFT, Refused, raft_message, seal, unseal};
 use bytes::{Buf, BufMut, Bytes};
 use coffer_engine::command::Command;
 use raft::eraftpb::Message;
@@ -29,6 +38,11 @@ const KIND_LEASE_CLOCK: u8 = 36;
 const KIND_BEHIND: u8 = 37;
 const KIND_HOLD: u8 = 38;
 const KIND_HELD: u8 = 39;
+const KIND_LACKS: u8 = 40;
+const KIND_HAS: u8 = 41;
+const KIND_SUM: u8 = 43;
+const KIND_COMPARED: u8 = 44;
+const KIND_STRAY: u8 = 45;
 
 /// Commands that travel in one forward.
 pub const COMMANDS_A_FORWARD_MAX: usize = 1 << 14;
@@ -112,6 +126,47 @@ pub enum Frame {
         /// The first entry that it can send.
         first: u64,
     },
+    /// The sender has lost some of what it had behind `sure`.
+    Lacks {
+        /// The sender's run.
+        boot: u64,
+        /// The last entry that it has and knows to be committed.
+        sure: u64,
+        /// The end of its log, if it knows no leader and takes entries from anybody.
+        wants: Option<End>,
+    },
+    /// Entries that follow on the receiver's log.
+    Gift(Message),
+    /// What the leader's changes sum up to.
+    Sum {
+        /// The term that it leads in.
+        term: u64,
+        /// The sum, and of which revisions.
+        span: Span,
+    },
+    /// Whether the sender's do, too.
+    Compared {
+        /// The term that the receiver leads in.
+        term: u64,
+        /// Up to which revision.
+        to: u64,
+        /// Whether they do.
+        same: bool,
+    },
+    /// The receiver has come to something else than most.
+    Stray {
+        /// The term that the sender leads in.
+        term: u64,
+        /// Up to which revision that was found.
+        to: u64,
+    },
+    /// What the sender has.
+    Has {
+        /// The receiver's run.
+        boot: u64,
+        /// What.
+        has: Has,
+    },
 }
 
 /// The bytes of a forward.
@@ -155,7 +210,17 @@ pub(crate) fn encode_short(cluster_id: u64, from_to: (u64, u64), frame: &Frame) 
         Frame::Behind { term, first } => (KIND_BEHIND, [term, first, 0, 0, 0, 0]),
         Frame::Hold { boot, round, term } => (KIND_HOLD, [boot, round, term, 0, 0, 0]),
         Frame::Held { boot, round, term } => (KIND_HELD, [boot, round, term, 0, 0, 0]),
-        Frame::Raft(_) | Frame::Forward { .. } => return None,
+        Frame::Lacks { boot, sure, wants } => {
+            let (term, last) = wants.unwrap_or_default();
+            (KIND_LACKS, [boot, sure, term, last, u64::from(wants.is_some()), 0])
+        }
+        Frame::Has { boot, has: Has { term, end: (last_term, last), is_whole } } => {
+            (KIND_HAS, [boot, term, last_term, last, u64::from(is_whole), 0])
+        }
+        Frame::Sum { term, span: Span { from, to, sum } } => (KIND_SUM, [term, from, to, sum, 0, 0]),
+        Frame::Compared { term, to, same } => (KIND_COMPARED, [term, to, u64::from(same), 0, 0, 0]),
+        Frame::Stray { term, to } => (KIND_STRAY, [term, to, 0, 0, 0, 0]),
+        Frame::Raft(_) | Frame::Gift(_) | Frame::Forward { .. } => return None,
     };
     Some(seal(cluster_id, &Head { words, ..head(from_to, kind) }, 0, |_| {}))
 }
@@ -172,6 +237,9 @@ pub fn decode(cluster_id: u64, me: u64, bytes: Bytes) -> Result<(u64, Frame), Re
     }
     if head.flags != 0 {
         return Err(Refused::Field);
+    }
+    if head.kind == KIND_GIFT {
+        return Ok((from, Frame::Gift(raft_message(&Head { kind: KIND_APPEND, ..head }, body)?)));
     }
     if head.kind == KIND_FORWARD {
         let [term, boot, first, rest @ ..] = head.words;
@@ -211,6 +279,34 @@ pub fn decode(cluster_id: u64, me: u64, bytes: Bytes) -> Result<(u64, Frame), Re
         }
         [boot, round, term, a, b, c] if head.kind == KIND_HELD => {
             (Frame::Held { boot, round, term }, [a, b, c])
+        }
+        [boot, sure, term, last, wants, rest] if head.kind == KIND_LACKS => {
+            if wants > 1 || (wants == 0 && (term, last) != (0, 0)) {
+                return Err(Refused::Field);
+            }
+            (Frame::Lacks { boot, sure, wants: (wants == 1).then_some((term, last)) }, [rest, 0, 0])
+        }
+        [boot, term, last_term, last, whole, rest] if head.kind == KIND_HAS => {
+            if whole > 1 || last_term > term {
+                return Err(Refused::Field);
+            }
+            (
+                Frame::Has { boot, has: Has { term, end: (last_term, last), is_whole: whole == 1 } },
+                [rest, 0, 0],
+            )
+        }
+        [term, from, to, sum, a, b] if head.kind == KIND_SUM => {
+            (Frame::Sum { term, span: Span { from, to, sum } }, [a, b, 0])
+        }
+        [term, to, same, a, b, c] if head.kind == KIND_COMPARED => {
+            if same > 1 {
+                return Err(Refused::Field);
+            }
+            (Frame::Compared { term, to, same: same == 1 }, [a, b, c])
+        }
+        [term, to, a, b, c, d] if head.kind == KIND_STRAY => {
+            only_zeros(&[d])?;
+            (Frame::Stray { term, to }, [a, b, c])
         }
         _ => return Err(Refused::Kind),
     };
@@ -293,6 +389,13 @@ mod tests {
             Frame::Behind { term: 8, first: 9 },
             Frame::Hold { boot: 1, round: 2, term: 3 },
             Frame::Held { boot: 1, round: 2, term: 3 },
+            Frame::Sum { term: 1, span: Span { from: 2, to: 3, sum: 4 } },
+            Frame::Compared { term: 1, to: 2, same: true },
+            Frame::Stray { term: 1, to: 2 },
+            Frame::Lacks { boot: 1, sure: 2, wants: None },
+            Frame::Lacks { boot: 1, sure: 2, wants: Some((0, 0)) },
+            Frame::Lacks { boot: 1, sure: 2, wants: Some((3, 4)) },
+            Frame::Has { boot: 1, has: Has { term: 4, end: (3, 2), is_whole: true } },
         ] {
             let bytes = encode_short(9, (2, 1), &frame).unwrap();
             assert_eq!(decode(9, 1, bytes), Ok((2, frame)));
@@ -318,7 +421,7 @@ mod tests {
         #[test]
         fn any_bytes_with_a_right_sum_are_read_without_a_panic(
             mut bytes in proptest::collection::vec(any::<u8>(), 88..200),
-            kind in 30u8..42,
+            kind in 30u8..47,
             count in 0u32..4,
         ) {
             bytes[..4].copy_from_slice(b"cfm1");

@@ -15,6 +15,8 @@
 //! | [`tokens`] | what a member keeps of its users beside the store |
 //! | [`transport`] | messages between members: envelope, bytes, validation |
 //! | [`frames`] | what members tell one another beside raft's messages |
+//! | [`debt`] | what a member must remember whose log has lost entries |
+//! | [`digest`] | whether all members come to the same |
 //! | [`forwards`] | requests of a member that does not lead, and which of others' were taken |
 //! | [`reads`] | linearizable reads where several vote |
 //! | `conf_change` | a change of who votes, as raft-rs wants it in the log |
@@ -25,6 +27,7 @@
 //! | [`lease_clock`] | the engine's lease clock, which the leader runs on |
 //! | [`recovery`] | page file, then log: what must hold before `RawNode` exists |
 //! | `replay` | the log being read and applied |
+//! | `mending` | a damaged log at a start |
 //! | [`adopt`] | an image of another member in place of the page file, for one that lacks too much of the log |
 //! | `board` | what a member says of itself in numbers (`figures`), read without a lock |
 //! | [`unbegun`] | what a first start left that ended too early |
@@ -37,6 +40,8 @@ pub mod applier;
 mod board;
 mod conf_change;
 pub mod core;
+pub mod debt;
+pub mod digest;
 pub mod driver;
 pub mod durations;
 pub mod error;
@@ -44,6 +49,7 @@ mod figures;
 pub mod forwards;
 pub mod frames;
 mod logging;
+mod mending;
 pub mod meter;
 pub mod node;
 mod notices;

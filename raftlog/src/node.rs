@@ -89,6 +89,12 @@ impl Node {
         self.running.shared().removed();
     }
 
+    /// Tells which members hold the same as this one at `revision`, and which do not. If this one leads, whoever differs from most is
+    /// told to stop, or stops.
+    pub fn judge(&self, revision: u64, same: Vec<u64>, others: Vec<u64>) {
+        self.running.shared().judge(revision, same, others);
+    }
+
     /// Queues a request; its answer comes to its slot.
     ///
     /// # Errors

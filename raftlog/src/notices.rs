@@ -7,12 +7,16 @@
 //! | elected, changed, lost leader | another member leads, or none (etcd's words) |
 //! | alarm raised, alarm disarmed | a command did so, whoever sent it (etcd's words) |
 //! | an alarm is up | at the start, for each that was raised before |
+//! | entries are missing | this member's log has lost them, and nobody leads who has them |
 
 use crate::core::Core;
 use coffer_engine::Micros;
 use coffer_engine::command::{AlarmKind, AlarmMember};
-use coffer_engine::wal::Space;
+use coffer_engine::wal::{Space, note_path};
 use std::path::{Path, PathBuf};
+
+/// So long a member that lacks entries waits for a leader before it says so.
+const MISSING_AFTER_US: Micros = 10_000_000;
 
 /// What was told last.
 pub(crate) struct Notices {
@@ -24,6 +28,8 @@ pub(crate) struct Notices {
     member_id: u64,
     /// 0: none.
     leader: u64,
+    /// Since when there has been none; `None` once that was told.
+    leaderless_since: Option<Micros>,
 }
 
 /// Since when there is no room, if there is none.
@@ -61,7 +67,7 @@ impl Notices {
         }
         let (wal_dir, pages) = (wal_dir.to_owned(), pages.to_owned());
         let (wal, page_file) = (Full::default(), Full::default());
-        Notices { wal_dir, pages, wal, page_file, alarms, member_id, leader: 0 }
+        Notices { wal_dir, pages, wal, page_file, alarms, member_id, leader: 0, leaderless_since: Some(0) }
     }
 
     /// Tells what has changed since the last time. `alarms`: a command about alarms was applied.
@@ -81,6 +87,15 @@ impl Notices {
             let change = change_of_leader(self.leader, standing.leader);
             tracing::info!("raft.node: {:x} {change} at term {}", self.member_id, standing.term);
             self.leader = standing.leader;
+            self.leaderless_since = Some(now).filter(|_| standing.leader == 0);
+        }
+        let is_stuck = |since: &mut Micros| now.saturating_sub(*since) >= MISSING_AFTER_US;
+        if core.status().lacks_entries && self.leaderless_since.take_if(is_stuck).is_some() {
+            tracing::error!(
+                note = %note_path(&self.wal_dir).display(),
+                "the log of this member has lost entries, and nobody leads who has them: start all other members. To go on without \
+                 these entries for good, stop this member, remove the file of this note, and start it again"
+            );
         }
     }
 

@@ -14,12 +14,15 @@
 //!    member will fetch them before it votes again; alone it can only refuse.)
 //! 7. the cluster in the store is the one asked for, and this member is in it.
 //!
+//! A log that is damaged, or too short, is mended as far as that goes (`mending`).
+//!
 //! A log that is new gets its first entry here, alike on every member: index 1, term 1, committed, the command that
 //! names the cluster and its members; so every log begins with a term and a configuration that raft-rs accepts.
 //!
 //! A log without a page file, of which no checkpoint ever let anything go, is applied as a whole into a new one.
 
 use crate::error::Error;
+use crate::mending;
 use crate::storage::LogView;
 use coffer_engine::Micros;
 use coffer_engine::command::{Command, Member, Stamped};
@@ -28,7 +31,7 @@ use coffer_engine::error::Fault;
 use coffer_engine::logged_store::opening;
 use coffer_engine::store::{Store, StoreOpened, StoreOptions};
 use coffer_engine::wal::{
-    self, EntryKind, HardState, LogEntry, NewBatch, Opened, RecoveredBatch, SharedDisk, Wal, WalOptions,
+    self, EntryKind, HardState, LogEntry, Loss, NewBatch, Opened, RecoveredBatch, SharedDisk, Wal, WalOptions,
 };
 use std::path::Path;
 
@@ -85,6 +88,8 @@ pub struct Recovered {
     pub pages: StoreOpened,
     /// What of the log was applied again.
     pub replayed: Replayed,
+    /// Entries behind those that the log lacks.
+    pub rest: Vec<LogEntry>,
 }
 
 /// Opens page file and log and applies what is known committed. `clock` gives the time.
@@ -97,20 +102,83 @@ pub fn recover(
     clock: &mut dyn FnMut() -> Micros,
 ) -> Result<Recovered, Error> {
     let begun = clock();
+    let failed = match open(disk, options, clock) {
+        Ok(recovered) => return Ok(recovered),
+        Err(failed) => failed,
+    };
+    let Some(store) = failed.store else { return Err(failed.error) };
+    let may_lose = mending::has_others(options, &store);
+    if !mending::mend(disk, options, store.durable(), may_lose, &failed.error)? {
+        return Err(failed.error);
+    }
+    drop(store);
+    let mut recovered = open(disk, options, clock).map_err(|failed| failed.error)?;
+    recovered.replayed.log_mended = true;
+    recovered.replayed.took_us = clock().saturating_sub(begun);
+    Ok(recovered)
+}
+
+/// Why page file and log were not opened, and the store, if there is one, with nothing under way.
+struct Failed {
+    error: Error,
+    store: Option<Box<Store>>,
+}
+
+impl<E: Into<Error>> From<E> for Failed {
+    fn from(error: E) -> Failed {
+        Failed { error: error.into(), store: None }
+    }
+}
+
+fn open(
+    disk: &mut dyn Disk,
+    options: &RecoveryOptions,
+    clock: &mut dyn FnMut() -> Micros,
+) -> Result<Recovered, Failed> {
+    let begun = clock();
     let (store, pages) = Store::open(disk, options.pages.clone(), begun)?;
     for (offset, found) in &pages.metas_damaged {
         let file = options.pages.path.display();
         tracing::warn!(%file, offset, found, "a copy of a meta is not whole, the other one is used");
     }
-    let mut recovery =
-        Recovery { options, pages, replay: Replay::new(store, options.keep_bytes), stale: None };
-    let (wal, opened) = recovery.read_log(disk, clock)?;
-    for (path, offset, bytes) in &opened.torn {
-        tracing::warn!(file = %path.display(), offset, bytes, "an unfinished write was cut off the log");
+    let mut recovery = Recovery {
+        options,
+        pages,
+        replay: Replay::new(store, options.keep_bytes),
+        stale: None,
+        rest: Vec::new(),
+    };
+    let read = recovery.read_log(disk, clock).and_then(|(mut wal, opened)| {
+        recovery.end(disk, &mut wal, &opened, clock)?;
+        Ok((wal, opened))
+    });
+    let (wal, opened) = match read {
+        Ok(read) => read,
+        Err(error) => {
+            let store = Some(Box::new(recovery.replay.into_parts().0));
+            return Err(Failed { error, store });
+        }
+    };
+    let Recovery { pages, replay, rest, .. } = recovery;
+    let mut replayed = replay.replayed();
+    let (store, view) = replay.into_parts();
+    replayed.pages = store.stats().pages_read;
+    replayed.took_us = clock().saturating_sub(begun);
+    check_owner(&store, options)?;
+    Ok(Recovered { wal, store, view, opened, pages, replayed, rest })
+}
+
+/// Waits until the disk has done what it was asked to for the page file.
+fn settle(disk: &mut dyn Disk, store: &mut Store, clock: &mut dyn FnMut() -> Micros) {
+    let mut completions = Vec::new();
+    while store.is_writing() {
+        disk.wait(None);
+        disk.poll(&mut completions);
+        for completion in completions.drain(..) {
+            let stranger = store.complete(completion, clock());
+            debug_assert!(stranger.is_none(), "a completion belongs to nobody: {stranger:?}");
+        }
     }
-    let mut recovered = recovery.end(disk, wal, opened, clock)?;
-    recovered.replayed.took_us = clock().saturating_sub(begun);
-    Ok(recovered)
 }
 
 struct Recovery<'o> {
@@ -119,6 +187,8 @@ struct Recovery<'o> {
     replay: Replay,
     /// The log names a checkpoint that the page file does not have.
     stale: Option<Fault>,
+    /// Entries behind those that the log lacks.
+    rest: Vec<LogEntry>,
 }
 
 impl Recovery<'_> {
@@ -132,8 +202,12 @@ impl Recovery<'_> {
         let opened = Wal::open_beside(&mut shared, self.options.wal.clone(), now, &mut |disk, batch| {
             self.visit(disk, batch, clock)
         });
-        let (stale, replay) = (self.stale.take(), &mut self.replay);
+        let stale = self.stale.take();
         let named = opened.as_ref().map_or((0, 0), |(_, opened)| opened.checkpoint);
+        if opened.is_err() || self.replay.has_failed() {
+            settle(&mut shared, self.replay.store(), clock);
+        }
+        let replay = &mut self.replay;
         // what stopped the visit says more than the log's own error about it; and that the page file is old says more
         // than what that leads to
         if let Some(stale) = stale.or_else(|| stale_pages(self.options, &self.pages, named)) {
@@ -142,7 +216,19 @@ impl Recovery<'_> {
         if let Some(error) = replay.take_error() {
             return Err(error);
         }
-        let (wal, opened) = opened?;
+        let (mut wal, opened) = opened?;
+        let is_rot = opened.rotten && mending::has_others(self.options, replay.store());
+        if is_rot || wal.loss().is_some() {
+            settle(&mut shared, replay.store(), clock);
+        }
+        if is_rot {
+            // before anything is written that makes what was cut off look dead
+            wal.note_loss(&mut shared, Loss::Unknown)?;
+            mending::tell(&"its end was whole once", replay.view().last(), Some(Loss::Unknown));
+        }
+        if wal.loss().is_some() {
+            self.rest = wal.rest(&mut shared)?;
+        }
         replay.know(opened.hard_state);
         replay.keep_writing(&mut shared, u64::MAX, clock)?;
         Ok((wal, opened))
@@ -176,26 +262,28 @@ impl Recovery<'_> {
     }
 
     fn end(
-        mut self,
+        &mut self,
         disk: &mut dyn Disk,
-        mut wal: Wal,
-        opened: Opened,
+        wal: &mut Wal,
+        opened: &Opened,
         clock: &mut dyn FnMut() -> Micros,
-    ) -> Result<Recovered, Error> {
+    ) -> Result<(), Error> {
+        for (path, offset, bytes) in &opened.torn {
+            tracing::warn!(file = %path.display(), offset, bytes, "an unfinished write was cut off the log");
+        }
         if self.replay.is_empty() {
-            let NewBatch { hard_state, entries } = bootstrap_batch(self.options)?;
+            let NewBatch { mut hard_state, entries } = bootstrap_batch(self.options)?;
+            if opened.hard_state.term >= hard_state.term {
+                // all its entries are lost, but not what it promised
+                (hard_state.term, hard_state.vote) = (opened.hard_state.term, opened.hard_state.vote);
+            }
             let sequence = wal.append(NewBatch { hard_state, entries: entries.clone() });
-            make_durable(disk, &mut wal, self.replay.store(), sequence, clock)?;
+            make_durable(disk, wal, self.replay.store(), sequence, clock)?;
             let batch = RecoveredBatch { hard_state, entries, checkpoint: opened.checkpoint };
             // why it is refused is said at the end
             let _ = self.replay.visit(batch);
         }
-        self.replay.end(opened.checkpoint.1)?;
-        let mut replayed = self.replay.replayed();
-        let (store, view) = self.replay.into_parts();
-        replayed.pages = store.stats().pages_read;
-        check_owner(&store, self.options)?;
-        Ok(Recovered { wal, store, view, opened, pages: self.pages, replayed })
+        self.replay.end(opened.checkpoint.1).inspect_err(|_| settle(disk, self.replay.store(), clock))
     }
 }
 

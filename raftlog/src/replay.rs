@@ -45,6 +45,8 @@ pub struct Replayed {
     pub pages: u64,
     /// How long opening page file and log took, in microseconds.
     pub took_us: Micros,
+    /// Whether the log was damaged, and was mended.
+    pub log_mended: bool,
 }
 
 /// The log being read.
@@ -117,6 +119,11 @@ impl Replay {
     /// The view so far.
     pub fn view(&self) -> &LogView {
         &self.view
+    }
+
+    /// Whether something has stopped the reading.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.error.is_some()
     }
 
     /// What stopped the reading, if anything did.

@@ -72,6 +72,8 @@ enum Inbound {
     Unreachable(u64),
     /// This member was removed.
     Removed,
+    /// Which members hold the same at a revision, and which do not.
+    Judged { revision: u64, same: Vec<u64>, others: Vec<u64> },
 }
 
 /// What the core thread shares with everybody else.
@@ -160,6 +162,13 @@ impl Shared {
     /// This member was removed from its cluster.
     pub(crate) fn removed(&self) {
         if self.inbox.push(Inbound::Removed).is_ok() {
+            self.waker.wake();
+        }
+    }
+
+    /// Others were asked for what they hold.
+    pub(crate) fn judge(&self, revision: u64, same: Vec<u64>, others: Vec<u64>) {
+        if self.inbox.push(Inbound::Judged { revision, same, others }).is_ok() {
             self.waker.wake();
         }
     }
@@ -521,6 +530,7 @@ impl Shell {
                 Some(Inbound::Frame(frame)) => drop(self.core.receive(frame)),
                 Some(Inbound::Unreachable(member)) => self.core.unreachable(member, now),
                 Some(Inbound::Removed) => return Err(Error::Removed),
+                Some(Inbound::Judged { revision, same, others }) => self.core.judge(revision, &same, &others),
                 None => break,
             }
         }

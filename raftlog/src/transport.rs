@@ -32,7 +32,9 @@ const ENTRY_HEAD_BYTES: usize = 16;
 const MAGIC: &[u8; 4] = b"cfm1";
 /// Where a message says of what kind it is.
 const KIND_OFFSET: usize = 32;
-const KIND_APPEND: u8 = 1;
+pub(crate) const KIND_APPEND: u8 = 1;
+/// Entries that another member lacks, from one that does not lead.
+pub(crate) const KIND_GIFT: u8 = 42;
 /// Commands on their way to the leader; [`crate::frames`] has them and all later kinds.
 pub(crate) const KIND_FORWARD: u8 = 32;
 
@@ -64,7 +66,7 @@ impl Envelope {
     /// The stream that it takes.
     pub fn lane(&self) -> Lane {
         match self.bytes.get(KIND_OFFSET) {
-            Some(&(KIND_APPEND | KIND_FORWARD)) => Lane::Entries,
+            Some(&(KIND_APPEND | KIND_FORWARD | KIND_GIFT)) => Lane::Entries,
             _ => Lane::Urgent,
         }
     }
@@ -252,7 +254,11 @@ pub(crate) fn unseal(cluster_id: u64, me: u64, mut bytes: Bytes) -> Result<(Head
 /// The bytes of a message; `None` for a kind that does not cross the network, and for entries that do not follow the
 /// message's index.
 pub fn encode(cluster_id: u64, message: &Message) -> Option<Bytes> {
-    let kind = kind_code(message.get_msg_type())?;
+    encode_as(kind_code(message.get_msg_type())?, cluster_id, message)
+}
+
+/// The same, as a message of another kind.
+pub(crate) fn encode_as(kind: u8, cluster_id: u64, message: &Message) -> Option<Bytes> {
     if !follows(message) {
         return None; // these bytes would put its entries elsewhere
     }

@@ -1,7 +1,7 @@
 //! A member that lacks more of the log than anybody still has fetches an image of the leader, as a backup is fetched, and starts
 //! again with it. What the start does with the image: `raftlog/src/adopt.rs`.
 
-use crate::fetching::{self, GENTLY};
+use crate::fetching::{self, Pace};
 use crate::member::directory::IMAGE_NAME;
 use crate::serving::{Serving, Shared};
 use coffer_engine::snapshot::remove_left;
@@ -52,7 +52,9 @@ fn fetch(shared: &Shared, leader: u64) -> Result<(), String> {
     for url in &member.peer_urls {
         tracing::info!(from = %url, "this member lacks too much of the log: fetching the leader's state");
         let image = shared.config.data_dir.join(IMAGE_NAME);
-        match fetching::fetch(url, shared.papers.caller.as_ref(), &image, GENTLY, &|| !shared.is_stopping()) {
+        match fetching::fetch(url, shared.papers.caller.as_ref(), &image, Pace::Gently, &|| {
+            !shared.is_stopping()
+        }) {
             Ok(bytes) => {
                 tracing::info!(bytes, took = ?began.elapsed(), "fetched the leader's state");
                 return Ok(());

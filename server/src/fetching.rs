@@ -10,7 +10,7 @@
 //! Files are written and synced on the thread that runs this: it is to be one of its own.
 
 use crate::peers::{Answer, ask};
-use crate::rpc::{IMAGE, IMAGE_OFFSET, IMAGE_SUM, NO_SUM};
+use crate::rpc::{GENTLY, IMAGE, IMAGE_OFFSET, IMAGE_PACE, IMAGE_SUM, NO_SUM};
 use crate::tls::Caller;
 use coffer_engine::error::Fault;
 use coffer_engine::snapshot::Arriving;
@@ -20,10 +20,8 @@ use std::time::{Duration, Instant};
 
 /// Where the state is found on a member's peer port.
 pub(crate) const TARGET: &str = "/image";
-/// Bytes a second at which a member takes another one's state while it serves itself, perhaps on the same disk.
-pub(crate) const GENTLY: u64 = 64 << 20;
-/// The same where it serves nobody until it has it.
-pub(crate) const QUICKLY: u64 = 192 << 20;
+/// Bytes a second at which a member takes another one's state.
+const BYTES_PER_SECOND_MAX: u64 = 192 << 20;
 /// Bytes read at once.
 const PIECE_BYTES: usize = 256 << 10;
 /// How long a sender is looked for that was there, before another member is asked for all of it.
@@ -31,6 +29,15 @@ const LOOKED_FOR: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(500);
 /// How often one sender may begin anew.
 const BEGINNINGS_MAX: u32 = 3;
+
+/// How a member takes another one's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// It serves nobody until it has it.
+    Quickly,
+    /// Whoever sends it goes on with other work first.
+    Gently,
+}
 
 /// A part of an image.
 struct Part {
@@ -47,18 +54,17 @@ pub(crate) fn fetch(
     url: &str,
     caller: Option<&Caller>,
     path: &Path,
-    bytes_per_second: u64,
+    pace: Pace,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<u64, String> {
     let (mut part, mut beginnings) = (None, 0);
     let (mut bytes, mut came) = (0, Instant::now());
     loop {
-        let error =
-            match receive((url, caller), path, (&mut part, &mut beginnings), bytes_per_second, is_wanted) {
-                Ok(()) => return part.take().map_or(Ok(0), finish),
-                Err(End::Unusable(error)) => return Err(error),
-                Err(End::Cut(error)) => error,
-            };
+        let error = match receive((url, caller), path, (&mut part, &mut beginnings), pace, is_wanted) {
+            Ok(()) => return part.take().map_or(Ok(0), finish),
+            Err(End::Unusable(error)) => return Err(error),
+            Err(End::Cut(error)) => error,
+        };
         let Some(Part { image, .. }) = &part else { return Err(error) };
         if image.bytes() != bytes {
             (bytes, came) = (image.bytes(), Instant::now());
@@ -94,13 +100,16 @@ fn receive(
     (url, caller): (&str, Option<&Caller>),
     path: &Path,
     (part, beginnings): (&mut Option<Part>, &mut u32),
-    bytes_per_second: u64,
+    pace: Pace,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<(), End> {
     let name = part.as_ref().and_then(|part| part.name.as_deref()).unwrap_or("new");
     let offset = part.as_ref().map_or(0, |part| part.image.bytes());
     // every page has its own
-    let headers = format!("{IMAGE}: {name}\r\n{IMAGE_OFFSET}: {offset}\r\n{IMAGE_SUM}: {NO_SUM}\r\n");
+    let mut headers = format!("{IMAGE}: {name}\r\n{IMAGE_OFFSET}: {offset}\r\n{IMAGE_SUM}: {NO_SUM}\r\n");
+    if pace == Pace::Gently {
+        headers += &format!("{IMAGE_PACE}: {GENTLY}\r\n");
+    }
     let mut answer = ask(url, caller, TARGET, &headers).map_err(End::Cut)?;
     if answer.status != 200 {
         return Err(End::Cut(refusal(answer)));
@@ -136,7 +145,7 @@ fn receive(
         }
         image.write(&piece[..read]).map_err(unusable)?;
         let came = image.bytes() - first;
-        let due = begun + Duration::from_millis(came.saturating_mul(1_000) / bytes_per_second);
+        let due = begun + Duration::from_millis(came.saturating_mul(1_000) / BYTES_PER_SECOND_MAX);
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
     }
 }

@@ -7,8 +7,11 @@
 //!
 //! The first words of etcd's own checks are kept: what `rpc::check` refuses goes no further, as on the wire.
 
+use crate::etcd::Database;
+use crate::etcd::building::build;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::{authpb, mvccpb};
 use crate::rpc::{check, identity, wire};
 use crate::watch_hub::{Create, Hub, Key, Limits};
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
@@ -16,7 +19,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use coffer_engine::command::{Command, Reply, Stamped};
-use coffer_engine::mvcc::KeyRange;
+use coffer_engine::error::Fault;
+use coffer_engine::mvcc::foreign::Taken;
+use coffer_engine::mvcc::{KeyRange, Mvcc, rules};
+use coffer_engine::pager::Pager;
 use coffer_engine::store::{Store, StoreReader};
 use http::HeaderValue;
 use prost::Message;
@@ -61,6 +67,82 @@ pub fn credentials(input: &[u8]) {
         // a set of keys that is none has no users
         let _ = identity::look_at(keys, &shown);
     }
+}
+
+/// A database of etcd: what is taken in of it breaks no rule of the store. How many versions that were, if it was whole.
+///
+/// # Panics
+/// A rule is broken.
+pub fn etcd_database(input: &[u8]) -> Option<u64> {
+    take_in(input).ok()
+}
+
+fn take_in(input: &[u8]) -> Result<u64, String> {
+    let text = |fault: Fault| fault.to_string();
+    let boxed = |fault: Box<Fault>| fault.to_string();
+    let database = Database::of_bytes(input.to_vec()).map_err(text)?;
+    database.summary(&mut |_| {}).map_err(text)?;
+    let (mut mvcc, mut taken) = (Mvcc::new(Pager::in_memory()), Taken::default());
+    mvcc.begin_taking(database.compacted().map_err(text)?)?;
+    for lease in database.leases().map_err(text)? {
+        mvcc.take_lease(lease.id, lease.ttl).map_err(boxed)??;
+    }
+    let mut versions = database.versions().map_err(text)?;
+    while let Some(version) = versions.next().map_err(text)? {
+        mvcc.take_version(&version, &mut taken).map_err(boxed)??;
+    }
+    mvcc.end_taking(database.auth().map_err(text)?).map_err(boxed)?;
+    let checked = rules::check(&mvcc.view()).map_err(boxed)?;
+    assert!(checked.is_ok(), "{:?}", checked.err());
+    Ok(taken.versions)
+}
+
+/// Inputs of [`etcd_database`]: a history that was compacted, with leases and users.
+pub fn etcd_database_seeds() -> Vec<Vec<u8>> {
+    let revision =
+        |main: u64, sub: u64, mark: &[u8]| [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes(), mark].concat();
+    let kv = |key: &'static str, since, main, version, lease| {
+        let key = Bytes::from_static(key.as_bytes());
+        let value = Bytes::from_static(b"value");
+        let (create_revision, mod_revision) = (since, main);
+        mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }.encode_to_vec()
+    };
+    let grave = |key: &'static str| {
+        mvccpb::KeyValue { key: Bytes::from_static(key.as_bytes()), ..mvccpb::KeyValue::default() }
+            .encode_to_vec()
+    };
+    let keys = vec![
+        (revision(3, 0, b""), kv("a", 2, 3, 2, 7)),
+        (revision(4, 0, b""), kv("b", 4, 4, 1, 0)),
+        (revision(5, 0, b"t"), grave("c")),
+        (revision(5, 1, b""), kv("d", 2, 5, 3, 0)),
+        (revision(6, 0, b""), kv("a", 2, 6, 3, 7)),
+        (revision(6, 1, b"t"), grave("b")),
+        (revision(7, 0, b""), kv("b", 7, 7, 1, 0)),
+    ];
+    let user = authpb::User {
+        name: Bytes::from_static(b"ann"),
+        password: Bytes::from_static(b"hash"),
+        roles: vec!["r".to_owned()],
+        options: None,
+    };
+    let allowed = authpb::Permission { key: Bytes::from_static(b"a"), ..authpb::Permission::default() };
+    let role = authpb::Role { name: Bytes::from_static(b"r"), key_permission: vec![allowed] };
+    let one = |key: &[u8], value: Vec<u8>| vec![(key.to_vec(), value)];
+    let auth =
+        vec![(b"authEnabled".to_vec(), vec![1]), (b"authRevision".to_vec(), 9_u64.to_be_bytes().to_vec())];
+    let lease = crate::etcd::Lease { id: 7, ttl: 60 }.encode_to_vec();
+    vec![
+        build(&[
+            ("key", keys),
+            ("meta", one(b"scheduledCompactRev", revision(5, 0, b""))),
+            ("lease", one(&7_u64.to_be_bytes(), lease)),
+            ("auth", auth),
+            ("authUsers", one(b"ann", user.encode_to_vec())),
+            ("authRoles", one(b"r", role.encode_to_vec())),
+        ]),
+        build(&[("key", Vec::new()), ("meta", Vec::new())]),
+    ]
 }
 
 /// Inputs of [`credentials`]: a token with its key, a login, a token of a member.

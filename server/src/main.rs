@@ -58,7 +58,10 @@ fn run(config: Config) -> ExitCode {
         let own = config.clone();
         Member::start(config.clone(), Box::new(move |error| end_by_fault(&own, &error)))
     };
-    repair::begin(&config);
+    if let Err(error) = repair::begin(&config) {
+        logging::say_end("coffer did not start", "failed to start coffer", &error);
+        return ExitCode::FAILURE;
+    }
     let member = match start() {
         Err(error) if repair::helps_start(&config, &error) => start(),
         started => started,
@@ -136,7 +139,8 @@ fn end_by_fault(config: &Config, error: &coffer_raftlog::error::Error) {
         tracing::error!(error = %error, "the member starts again, to take the state of another one");
         start_again();
     }
-    logging::say_end("coffer has stopped", "the member cannot go on", &Place::of(config).advise(error));
+    let advice = repair::next_step_after(config, error).unwrap_or_else(|| Place::of(config).advise(error));
+    logging::say_end("coffer has stopped", "the member cannot go on", &advice);
     std::process::exit(1);
 }
 

@@ -4,8 +4,8 @@
 //! 1. where there are no data yet, the flags of a first start are checked (`first`);
 //! 2. addresses are bound, and the data directory is made, checked and locked ([`directory`]): one that is not there yet only
 //!    after the binding, so that a taken port leaves nothing behind;
-//!    One that joins a running cluster asks its members who it is, and takes their state (`join`); one that they know to have served
-//!    has lost its data, and does not start (`lost`);
+//!    One that joins a running cluster asks its members who it is, and takes their state (`join`); so does one that they know to have
+//!    served, and that has lost its data (`lost`);
 //! 3. the other members are listened to and called, the log is opened and replayed, the core thread runs; what an earlier first
 //!    start left unfinished goes before;
 //! 4. serving threads run, each with its mailbox, hub and doors;
@@ -25,12 +25,15 @@ pub mod advice;
 pub mod directory;
 pub(crate) mod first;
 pub mod identity;
+mod image;
 mod inbox;
 pub(crate) mod join;
 mod lost;
 mod peering;
 mod probe;
 mod threads;
+
+pub(crate) use inbox::unavailable;
 
 use crate::accept::{self, Listener};
 use crate::audit::Audit;
@@ -206,6 +209,8 @@ impl Member {
             let _ = inbox.tasks.set(tasks);
         }
         let mut member = Member { shared, threads, addresses, _directory: directory };
+        // one that lacks too much cannot be told that it is known
+        member.threads.run_on_first(crate::catch_up::run);
         if !member.publish() {
             member.stop();
             return Err(StartError::Stopped);
@@ -214,8 +219,8 @@ impl Member {
             member.stop();
             return Err(StartError::Differs(other));
         }
-        member.threads.run_on_first(crate::catch_up::run);
         member.threads.run_on_first(crate::repair::run);
+        member.threads.run_on_first(crate::portions::run);
         member.threads.run_on_first(crate::oidc::run);
         member.let_the_owner_in();
         if let Some(interval) = comparing::interval(&member.shared.config) {
@@ -355,6 +360,7 @@ fn start_log(
     unbegun::clear(&directory.page_file(), directory.wal_path()).map_err(of_log)?;
     // Once there is a log it says who this is; the flags of the first start count no more, as with etcd.
     let written = recovery::identity_of(directory.wal_path()).map_err(of_log)?;
+    let written = written.or_else(|| crate::repair::identity_without_log(&config, &directory.page_file()));
     let (cluster_id, own, members) = match written {
         Some((cluster_id, own)) => (cluster_id, own, First::members_of(&config)),
         None if config.joins => {
@@ -364,10 +370,21 @@ fn start_log(
         }
         None => {
             let first = First::of(&config).map_err(StartError::FirstStart)?;
-            if let Some(refusal) = lost::refusal(&first, papers.caller.as_ref()) {
-                return Err(StartError::FirstStart(refusal));
+            let caller = papers.caller.as_ref();
+            match lost::known_at(&first, caller) {
+                None => (first.cluster_id, first.member_id, first.members),
+                Some(url) => {
+                    tracing::warn!(
+                        says = url,
+                        "this member has served before, and its data are lost: it takes the state of another one"
+                    );
+                    let refusal = |said: String| lost::refusal(first.member_id, &url, &said);
+                    let joined = join::join(&config, caller, &directory.image());
+                    let (cluster_id, own) = joined.map_err(|said| StartError::FirstStart(refusal(said)))?;
+                    crate::repair::count();
+                    (cluster_id, own, Vec::new())
+                }
             }
-            (first.cluster_id, first.member_id, first.members)
         }
     };
     let boxes: Vec<Arc<Mailbox>> = (0..config.serving_threads.max(1))
@@ -426,6 +443,9 @@ fn start_log(
             return Err(StartError::Listen(why));
         }
         tracing::warn!(error = %why, "other members could not reach this one; it is alone, and goes on");
+    }
+    if node.replayed().log_mended {
+        crate::repair::count();
     }
     let inbox = Arc::new(ToNode { node: node.clone(), tasks: OnceLock::new() });
     if let Err(error) = peers.deliver(Arc::clone(&inbox) as Arc<dyn Inbox>) {

@@ -1,9 +1,10 @@
 //! A member whose page file is damaged or lost takes the state of another one. It has its log, and with that its term, its vote and
-//! all that it acknowledged, so nobody need let it in again.
+//! all that it acknowledged, so nobody need let it in again. Where the log is damaged, too, `raftlog/src/mending.rs` sees to it.
 //!
 //! ```text
 //! runs:    a read or the scrub meets damage > all others answer ──┐
 //!          an entry to be applied meets it ───────────────────────┴> the reason goes to DATA/damaged, the process starts again
+//!          its data are not those of most members ───────────────┘
 //! starts:  DATA/damaged, or a page file that does not open > an image of another member > raftlog/src/adopt.rs
 //! ```
 //! Where the others are found stands in DATA/peers: the flags are those of the first start, and the members are in the page file.
@@ -11,14 +12,16 @@
 
 use crate::catch_up::RESTART;
 use crate::config::Config;
-use crate::fetching::{self, QUICKLY};
+use crate::fetching::{self, Pace};
 use crate::member::StartError;
 use crate::member::directory::{DataDirectory, PAGE_FILE_NAME};
+use crate::member::first::First;
 use crate::peers::ask;
 use crate::serving::{Serving, Shared};
 use crate::tls::{Caller, Papers};
 use coffer_engine::command::Member;
 use coffer_engine::error::Fault;
+use coffer_engine::pager::offline::stored_owner;
 use coffer_raftlog::error::Error as LogError;
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -31,6 +34,8 @@ use std::time::{Duration, Instant};
 const PEERS_NAME: &str = "peers";
 /// File that says why the next start is to take another member's state.
 const NOTE_NAME: &str = "damaged";
+/// File that says the same where the data are wrong, though nothing is damaged: they are not served again.
+const STRAYED_NAME: &str = "strayed";
 /// How often a member looks for damage, and for changes of the members.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// One member after the other stops for its repair: the next one looks so much later whether all others answer.
@@ -47,7 +52,12 @@ static REPAIRS: AtomicU64 = AtomicU64::new(0);
 /// When this process took another member's state first.
 static REPAIRED: OnceLock<Instant> = OnceLock::new();
 
-/// How often this process has taken another member's state for damage.
+/// This process has repaired page file, log or both.
+pub(crate) fn count() {
+    REPAIRS.fetch_add(1, Ordering::Relaxed);
+}
+
+/// How often this process has done that.
 pub(crate) fn repairs() -> u64 {
     REPAIRS.load(Ordering::Relaxed)
 }
@@ -111,40 +121,90 @@ fn write(data_dir: &Path, name: &str, text: &str) -> io::Result<()> {
     std::fs::rename(part, data_dir.join(name))
 }
 
-/// Whether the page file is what an error is about, and not the log.
-fn is_of_pages(config: &Config, error: &LogError) -> bool {
+/// Cluster and member where the log of one of several members is lost, if its flags and the page file agree on that: a page file
+/// alone may have been copied here.
+pub(crate) fn identity_without_log(config: &Config, pages: &Path) -> Option<(u64, u64)> {
+    let owner = stored_owner(pages).ok().flatten()?;
+    let first = First::of(config).ok().filter(|first| first.members.len() > 1 && first.mark() == owner)?;
+    Some((first.cluster_id, first.member_id))
+}
+
+/// Whether another member's state helps: the page file is damaged, or the log in a way that it alone cannot make up for.
+fn is_of_data(config: &Config, error: &LogError) -> bool {
     let path = match error {
+        LogError::EntriesMissing { .. } | LogError::Strayed { .. } => return true,
         LogError::Fault(Fault::Corrupt { path, .. }) => path,
         LogError::Fault(Fault::Io { path, source, .. }) if source.raw_os_error() == Some(IO_ERROR) => path,
         _ => return false,
     };
     *path == config.data_dir.join(PAGE_FILE_NAME)
+        || path.extension().is_some_and(|extension| extension == "wal")
 }
 
 /// A member cannot go on: whether it is to start again, with another one's state.
 pub fn helps_after(config: &Config, error: &LogError) -> bool {
-    is_of_pages(config, error)
-        && !was_just_repaired()
-        && !others(config).is_empty()
-        && write(&config.data_dir, NOTE_NAME, &error.to_string()).is_ok()
+    let noted = |name| write(&config.data_dir, name, &error.to_string()).is_ok();
+    if let LogError::Strayed { .. } = error {
+        // whoever starts it next must not serve these data either
+        return noted(STRAYED_NAME) && !was_just_repaired();
+    }
+    is_of_data(config, error) && !others(config).is_empty() && noted(NOTE_NAME) && !was_just_repaired()
+}
+
+/// What to do where it does not start again by itself, because it has done so a moment ago.
+pub fn next_step_after(config: &Config, error: &LogError) -> Option<String> {
+    let is_left = is_of_data(config, error) && was_just_repaired() && !others(config).is_empty();
+    is_left.then(|| {
+        format!(
+            "{error}; it is the second damage within ten minutes: look into the disk (dmesg, SMART). Started again, this member takes the \
+             state of another one"
+        )
+    })
 }
 
 /// Before a start: takes another member's state if a note asks for that.
-pub fn begin(config: &Config) {
-    let note = config.data_dir.join(NOTE_NAME);
-    let Ok(why) = std::fs::read_to_string(&note) else { return };
-    if let Err(error) = take_state(config, &why, PATIENCE[0]) {
-        tracing::warn!(error, "no other member gave its state: this one starts with its damaged page file");
+///
+/// # Errors
+/// Nobody gives it, and the data that are here must not be served.
+pub fn begin(config: &Config) -> Result<(), String> {
+    for (name, must) in [(STRAYED_NAME, true), (NOTE_NAME, false)] {
+        let note = config.data_dir.join(name);
+        let Ok(why) = std::fs::read_to_string(&note) else { continue };
+        match take_state(config, &why, PATIENCE[0]) {
+            Err(error) if must => {
+                return Err(format!(
+                    "{why}; no other member gave its state: {error}. Start the others, then this one"
+                ));
+            }
+            Err(error) => {
+                tracing::warn!(
+                    error,
+                    "no other member gave its state: this one starts with its damaged page file"
+                );
+            }
+            // should the state that came be of no use, there is none to serve in its place
+            Ok(()) if must => {
+                let pages = config.data_dir.join(PAGE_FILE_NAME);
+                match std::fs::remove_file(&pages) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                        return Err(format!("{why}; {} cannot be removed: {error}", pages.display()));
+                    }
+                    _ => {}
+                }
+            }
+            Ok(()) => {}
+        }
+        if let Err(error) = std::fs::remove_file(&note) {
+            tracing::warn!(%error, file = %note.display(), "the note stays, and the next start asks the others again");
+        }
     }
-    if let Err(error) = std::fs::remove_file(&note) {
-        tracing::warn!(%error, file = %note.display(), "the note stays, and the next start asks the others again");
-    }
+    Ok(())
 }
 
 /// After a start that failed: whether another one may succeed, with the state of another member.
 pub fn helps_start(config: &Config, error: &StartError) -> bool {
     let StartError::Log(error, _) = error else { return false };
-    if !is_of_pages(config, error) || others(config).is_empty() {
+    if !is_of_data(config, error) || others(config).is_empty() {
         return false;
     }
     let taken = take_state(config, &error.to_string(), PATIENCE[1]);
@@ -181,7 +241,7 @@ fn take_state(config: &Config, why: &str, patience: Duration) -> Result<(), Stri
         match fetch(&others, papers.caller.as_ref(), &directory.image()) {
             Ok((from, bytes)) => {
                 tracing::info!(from, bytes, took = ?began.elapsed(), "fetched the state of another member");
-                REPAIRS.fetch_add(1, Ordering::Relaxed);
+                count();
                 REPAIRED.get_or_init(Instant::now);
                 return Ok(());
             }
@@ -194,7 +254,7 @@ fn take_state(config: &Config, why: &str, patience: Duration) -> Result<(), Stri
 fn fetch(others: &[String], caller: Option<&Caller>, image: &Path) -> Result<(String, u64), String> {
     let mut said = "no other member is known".to_owned();
     for url in others {
-        match fetching::fetch(url, caller, image, QUICKLY, &|| true) {
+        match fetching::fetch(url, caller, image, Pace::Quickly, &|| true) {
             Ok(bytes) => return Ok((url.clone(), bytes)),
             Err(error) => said = format!("{url}: {error}"),
         }

@@ -2,6 +2,7 @@
 //! linearizable read, the lease clock.
 
 use super::{Core, LOG_BYTES_MAX};
+use crate::digest::Votes;
 use crate::driver::{APPEND_BYTES, Standing};
 use crate::forwards::Errand;
 use crate::frames::{self, COMMANDS_A_FORWARD_MAX, Frame};
@@ -9,7 +10,7 @@ use crate::proposal::{Busy, Outcome, Proposal};
 use crate::reads::Word;
 use crate::slots::Asker;
 use crate::storage::from_log_entry;
-use crate::transport::{self, Envelope, Refused};
+use crate::transport::{self, Envelope, KIND_GIFT, Refused};
 use bytes::Bytes;
 use coffer_engine::Micros;
 use coffer_engine::command::{MemberChange, Origin};
@@ -63,17 +64,15 @@ impl Core {
         let standing = self.driver.standing();
         match frame {
             Frame::Raft(message) => {
-                let entry_bytes_max = self.logged.wal().entry_bytes_max();
-                if message.entries.iter().any(|entry| entry.data.len() as u64 > entry_bytes_max) {
-                    return Err(Refused::Range);
-                }
+                self.check_sizes(&message)?;
                 self.driver.step(message)?;
             }
             Frame::Forward { term, boot, first, commands } => {
                 let count = commands.len() as u64;
                 let turned_away = |why| Frame::TurnedAway { boot, first, count, why };
-                // what was taken in a term before the last one that this member led in is not known any more
-                if term < self.led_term || !self.repeats.is_new(from, boot, first) {
+                // what was taken before this start, or in a term before the last one that this member led in, is not known any more
+                let is_forgotten = term < self.led_term || self.driver.may_have_led(term);
+                if is_forgotten || !self.repeats.is_new(from, boot, first) {
                     return Ok(());
                 }
                 if !standing.leads || standing.term != term {
@@ -90,6 +89,8 @@ impl Core {
                     self.returned.extend(errand);
                 }
             }
+            // it may have forgotten another leader
+            Frame::Ask { .. } | Frame::Behind { .. } if !self.driver.knows_vote() => {}
             Frame::Ask { boot, round } => {
                 let index = self.driver.read_index();
                 self.tell(from, &Frame::Told { boot, round, term: standing.term, index });
@@ -114,8 +115,41 @@ impl Core {
             {
                 self.promises.hear(from, round);
             }
+            Frame::Lacks { boot, sure, wants } => {
+                if let Some(has) = self.driver.lacks(from, sure) {
+                    self.tell(from, &Frame::Has { boot, has });
+                }
+                if let Some(gift) = wants.and_then(|end| self.driver.gift(end, sure)) {
+                    self.give(from, gift);
+                }
+            }
+            Frame::Gift(gift) => {
+                self.check_sizes(&gift)?;
+                if self.driver.take_gift(&gift) {
+                    self.say_what_is_lost(&[from]);
+                }
+            }
+            Frame::Has { boot, has } if boot == self.options.boot => {
+                self.driver.hear_what_another_has(from, has);
+            }
+            Frame::Sum { term, span } if (from, term) == (standing.leader, standing.term) => {
+                self.to_compare = Some((term, span));
+                self.say_whether_it_is_the_same();
+            }
+            Frame::Compared { term, to, same } if standing.leads && term == standing.term => {
+                if self.votes.hear(from, to, same) {
+                    self.judge_changes(to);
+                }
+            }
+            Frame::Stray { term, to } if (from, term) == (standing.leader, standing.term) => {
+                self.strayed = Some(to);
+            }
             // for an earlier run of this member, or of a leader that was
             Frame::TurnedAway { .. }
+            | Frame::Sum { .. }
+            | Frame::Compared { .. }
+            | Frame::Stray { .. }
+            | Frame::Has { .. }
             | Frame::Told { .. }
             | Frame::Hold { .. }
             | Frame::Held { .. }
@@ -125,9 +159,48 @@ impl Core {
         Ok(())
     }
 
+    fn check_sizes(&self, message: &Message) -> Result<(), Refused> {
+        let entry_bytes_max = self.logged.wal().entry_bytes_max();
+        let fits = message.entries.iter().all(|entry| entry.data.len() as u64 <= entry_bytes_max);
+        if fits { Ok(()) } else { Err(Refused::Range) }
+    }
+
     fn tell(&mut self, to: u64, frame: &Frame) {
         let driver = &self.options.driver;
         let bytes = frames::encode_short(driver.cluster_id, (driver.member_id, to), frame);
+        self.letters.extend(bytes.map(|bytes| Envelope { to, bytes }));
+    }
+
+    // --- entries that this member has lost
+
+    /// Asks the others what they have, until this member's log has all again.
+    pub(super) fn ask_what_is_lost(&mut self) {
+        if !self.driver.owes() {
+            return;
+        }
+        if self.driver.pay_debt() {
+            tracing::info!(
+                "this member has all again that its log had lost, and may vote and lead as before"
+            );
+            self.logged.made_good();
+            return;
+        }
+        while self.driver.take_own_rest() {}
+        let me = self.options.driver.member_id;
+        let others: Vec<u64> = self.driver.voters().into_iter().filter(|&voter| voter != me).collect();
+        self.say_what_is_lost(&others);
+    }
+
+    fn say_what_is_lost(&mut self, others: &[u64]) {
+        let (boot, sure) = (self.options.boot, self.driver.standing().commit);
+        let wants = self.driver.takes_gifts().then(|| self.driver.end());
+        others.iter().for_each(|&other| self.tell(other, &Frame::Lacks { boot, sure, wants }));
+    }
+
+    fn give(&mut self, to: u64, gift: Message) {
+        let driver = &self.options.driver;
+        let gift = Message { from: driver.member_id, to, ..gift };
+        let bytes = transport::encode_as(KIND_GIFT, driver.cluster_id, &gift);
         self.letters.extend(bytes.map(|bytes| Envelope { to, bytes }));
     }
 
@@ -226,6 +299,64 @@ impl Core {
     /// Entries that were read from the log for followers.
     pub fn entries_read_again(&self) -> u64 {
         self.entries_read_again
+    }
+
+    // --- whether all come to the same
+
+    /// Has the others compare this leader's changes with theirs.
+    pub(super) fn compare_changes(&mut self) {
+        let Some(span) = self.digest.next() else { return };
+        self.votes.begin(span.to);
+        let term = self.driver.standing().term;
+        self.driver.others().into_iter().for_each(|other| self.tell(other, &Frame::Sum { term, span }));
+    }
+
+    /// Compares as soon as this member has applied as much.
+    pub(super) fn say_whether_it_is_the_same(&mut self) {
+        let Some((term, span)) = self.to_compare else { return };
+        let same = self.digest.agrees(span);
+        if same.is_some() || !self.digest.may_agree(span) {
+            self.to_compare = None;
+        }
+        let now = self.driver.standing();
+        if let Some(same) = same.filter(|_| now.leader != 0 && now.term == term) {
+            self.tell(now.leader, &Frame::Compared { term, to: span.to, same });
+        }
+    }
+
+    /// Somebody has come to something else: whoever is not as most are stops, and takes their state.
+    /// What members hold was compared at revision `to`, beside their changes.
+    pub fn judge(&mut self, to: u64, same: &[u64], others: &[u64]) {
+        if self.driver.standing().leads {
+            self.votes.begin(to);
+            let told = same.iter().map(|&id| (id, true)).chain(others.iter().map(|&id| (id, false)));
+            for (member, is_same) in told {
+                self.votes.hear(member, to, is_same);
+            }
+            self.judge_changes(to);
+        }
+    }
+
+    fn judge_changes(&mut self, to: u64) {
+        let me = self.options.driver.member_id;
+        let Votes { same, others, .. } = &self.votes;
+        let others = others.clone();
+        if self.driver.is_quorum(&|id| id == me || same.contains(&id)) {
+            let term = self.driver.standing().term;
+            for stray in others {
+                tracing::error!(
+                    "member {stray:x} has other data than most, up to revision {to}: it is to stop"
+                );
+                self.tell(stray, &Frame::Stray { term, to });
+            }
+        } else if self.driver.is_quorum(&|id| others.contains(&id)) {
+            self.strayed = Some(to);
+        } else if self.votes.are_undecided(self.driver.others().len()) {
+            tracing::error!(
+                "others have other data than this member, up to revision {to}, and there is no majority: find out whose are right \
+                 (etcdctl endpoint hashkv --cluster), and replace the rest (coffer member replace)"
+            );
+        }
     }
 
     // --- commands

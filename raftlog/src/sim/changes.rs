@@ -22,8 +22,10 @@ const PATIENCE_US: Micros = 1_500_000;
 const REST_US: (Micros, Micros) = (50_000, 1_000_000);
 /// For so long one that was removed runs on, if it does not hear of it.
 const RUNS_ON_US: Micros = 500_000;
-/// At one look in so many somebody's page file is lost.
-const SPOILT_ONE_IN: u64 = 500;
+/// At one look in so many somebody's page file is lost, or its log.
+const SPOILT_ONE_IN: u64 = 200;
+/// How long a member is down whose log was damaged.
+const DOWN_US: (Micros, Micros) = (10_000, 2_000_000);
 
 #[derive(Clone, Debug)]
 pub(super) enum Task {
@@ -56,6 +58,10 @@ pub(super) struct Changes {
     leads: bool,
     /// Whose page file is lost or damaged, with the last entry that was in it.
     without_pages: BTreeMap<u64, u64>,
+    /// Whose log is damaged, and when it starts again, until it has all again.
+    without_log: Option<(u64, Micros)>,
+    /// Whose disk has made an error, and when that is looked for.
+    with_error: Option<(u64, Micros)>,
     /// None begins any more.
     ends: bool,
 }
@@ -81,6 +87,8 @@ impl Changes {
             next_change: first,
             leads: false,
             without_pages: BTreeMap::new(),
+            without_log: None,
+            with_error: None,
             ends: !changes,
         }
     }
@@ -102,7 +110,11 @@ impl Changes {
 
     /// Whether none is under way, and whoever was removed is gone.
     pub(super) fn are_done(&self) -> bool {
-        self.tasks.is_empty() && self.removed.is_empty() && self.without_pages.is_empty()
+        self.tasks.is_empty() && self.removed.is_empty() && self.all_have_their_files()
+    }
+
+    fn all_have_their_files(&self) -> bool {
+        self.without_pages.is_empty() && self.without_log.is_none() && self.with_error.is_none()
     }
 
     /// What is left to be done.
@@ -140,15 +152,21 @@ impl Changes {
             first.remove();
         }
         self.help_those_behind(cluster, tally)?;
-        self.spoil_pages(cluster);
+        self.spoil_a_disk(cluster, now);
+        self.look_for_error(cluster, now, tally)?;
         self.repair_pages(cluster, tally)?;
+        self.repair_log(cluster, now, tally)?;
         match self.tasks.front().cloned() {
             Some(Task::Make(change)) => self.ask(change, cluster, now),
             Some(Task::Start(id)) => self.start(id, cluster, tally)?,
             Some(Task::Seat(id)) => self.wait_for_seat(id, cluster, now, tally),
             Some(Task::Leave(id)) => self.wait_for_leave(id, cluster, now, tally),
-            None if !self.ends && now >= self.next_change && self.without_pages.is_empty() => {
-                self.plan(cluster, tally);
+            None if !self.ends && now >= self.next_change && self.all_have_their_files() => {
+                self.next_change = now + REST_US.0;
+                if let Some(number) = cluster.next_move() {
+                    self.plan(cluster, tally);
+                    cluster.tell(|| format!("move {number}: {:?}", self.tasks));
+                }
             }
             None => {}
         }
@@ -310,7 +328,11 @@ impl Changes {
             }
             return Ok(None);
         }
-        cluster.image_of(from).map(Some)
+        let image = cluster.image_of(from);
+        if let Err(error) = &image {
+            cluster.tell(|| format!("{from} gives no image: {error}"));
+        }
+        image.map(Some)
     }
 
     /// After how many operations a start with an image is killed, if it is.
@@ -334,10 +356,10 @@ impl Changes {
         Ok(())
     }
 
-    /// Now and then a member ends, and its page file is lost or damaged. The others have to go on until one of them has what was in
-    /// it: not while another one is lost, too, or some count on one that was removed.
-    fn spoil_pages(&mut self, cluster: &mut Cluster) {
-        let may = !self.ends && self.tasks.is_empty() && self.without_pages.is_empty();
+    /// Now and then a member ends, and its page file or its log is lost or damaged. The others have to go on until one of them has
+    /// what was in it: not while another one is lost, too, or some count on one that was removed.
+    fn spoil_a_disk(&mut self, cluster: &mut Cluster, now: Micros) {
+        let may = !self.ends && self.tasks.is_empty() && self.all_have_their_files();
         if !may || self.members.len() < 3 || !self.rng.once_in(SPOILT_ONE_IN) {
             return;
         }
@@ -345,10 +367,66 @@ impl Changes {
             return;
         }
         let id = self.any_member();
-        let Some(has) = cluster.core(id).map(|core| core.reader().durable_applied()) else { return };
+        if cluster.core(id).is_none() {
+            return;
+        }
+        let Some(number) = cluster.next_move() else { return };
+        let kind = self.rng.below(5);
+        cluster.tell(|| {
+            format!("move {number}: the {} of {id}", ["log", "log", "pages", "pages", "disk"][kind as usize])
+        });
+        if kind == 4 {
+            cluster.err_with_pages(id, &mut self.rng);
+            self.with_error = Some((id, now + self.rng.between(DOWN_US.0, DOWN_US.1)));
+            return;
+        }
         cluster.crash(id, if self.rng.once_in(2) { Crash::Kill } else { Crash::PowerCut });
-        cluster.spoil_pages(id, &mut self.rng);
-        self.without_pages.insert(id, has);
+        if kind >= 2 {
+            cluster.spoil_pages(id, &mut self.rng);
+            self.without_pages.insert(id, cluster.in_pages(id));
+        } else {
+            // without a page file, too, it would be taken for a new one; before it starts the shell asks the others
+            cluster.spoil_log(id, cluster.in_pages(id) > 0, &mut self.rng);
+            self.without_log = Some((id, now + self.rng.between(DOWN_US.0, DOWN_US.1)));
+        }
+    }
+
+    /// A member whose disk made an error notices that when it needs what is wrong, or when it has read everything, after
+    /// its machine has started again: the page cache hides much.
+    fn look_for_error(&mut self, cluster: &mut Cluster, now: Micros, tally: &mut Tally) -> Result<(), Error> {
+        let Some((id, at)) = self.with_error else { return Ok(()) };
+        if !cluster.lacks_pages(id) {
+            if now < at {
+                return Ok(());
+            }
+            cluster.crash(id, Crash::PowerCut);
+            start_unless_removed(cluster, id)?;
+            if cluster.core(id).is_some() && !cluster.scrub(id) {
+                cluster.crash(id, Crash::Kill);
+                cluster.give_up_pages(id);
+            }
+        }
+        self.with_error = None;
+        if cluster.lacks_pages(id) {
+            tally.note(Did::ErrorFound);
+            self.without_pages.insert(id, cluster.in_pages(id));
+        } else {
+            tally.note(Did::ErrorHarmless);
+        }
+        Ok(())
+    }
+
+    /// Such a member starts by itself, and has what it lacks from the others.
+    fn repair_log(&mut self, cluster: &mut Cluster, now: Micros, tally: &mut Tally) -> Result<(), Error> {
+        let Some((id, back)) = self.without_log else { return Ok(()) };
+        if cluster.core(id).is_none() && now >= back {
+            start_unless_removed(cluster, id)?;
+        }
+        if cluster.core(id).is_some_and(|core| !core.status().lacks_entries) {
+            self.without_log = None;
+            tally.note(Did::LogRepaired);
+        }
+        Ok(())
     }
 
     /// Such members start again with the image of another one.
@@ -394,9 +472,17 @@ pub(super) fn start_unless_removed(cluster: &mut Cluster, id: u64) -> Result<Opt
     }
     // opening the log would take minutes where the disk stands still
     cluster.disk(id).set_latency(DISK_US.0, DISK_US.1);
-    match cluster.start(id) {
+    let started = cluster.start(id);
+    if let Err(error) = &started {
+        cluster.tell(|| format!("{id} does not start: {error}"));
+    }
+    match started {
         Ok(ready) => Ok(Some(ready)),
         Err(Error::Removed) => Ok(None),
+        Err(Error::Fault(_)) if cluster.errs(id) => {
+            cluster.give_up_pages(id);
+            Ok(None)
+        }
         Err(error) => Err(error),
     }
 }

@@ -9,19 +9,20 @@
 //! - No healthy member's message is refused by another, but for answers of one that the other does not know as a member.
 //! - Nobody is told of a revision that is not published (`cluster.rs` looks at each answer).
 
+use super::history::{History, chain};
 use super::network::Travelling;
 use crate::core::Core;
 use crate::driver::Standing;
 use crate::frames::{self, Frame};
 use crate::transport::{Envelope, Refused};
-use coffer_engine::Micros;
-use coffer_engine::mvcc::{Event, KeyRange};
+use coffer_engine::error::ReadError;
+use coffer_engine::mvcc::KeyRange;
 use coffer_engine::watch::EventBatch;
 use raft::eraftpb::MessageType;
 use std::collections::BTreeMap;
 
-/// One applied index in so many is one at which whole stores are compared.
-const FINGERPRINT_ONE_IN: u64 = 32;
+/// Revisions of a member that starts, the newest ones, that are compared with what is known.
+const LOOK_BACK: i64 = 1_000;
 
 #[derive(Debug, Default)]
 struct Seen {
@@ -41,32 +42,28 @@ pub struct Checker {
     leaders: BTreeMap<u64, u64>,
     /// (voter, term) -> candidate.
     votes: BTreeMap<(u64, u64), u64>,
+    /// What all members together have done.
+    history: History,
     chains: BTreeMap<u64, (u64, u64)>,
     fingerprints: BTreeMap<u64, (u64, u64)>,
+    /// One applied index in so many is one at which whole stores are compared.
+    compare_one_in: u64,
     compared: u64,
     refused: u64,
     /// Members come and go.
     changes: bool,
 }
 
-fn chain(mut hash: u64, event: &Event) -> u64 {
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&event.kv.key);
-    crc.update(&event.kv.value);
-    for word in [event.kv.mod_revision as u64, event.kv.version as u64, u64::from(crc.finalize())] {
-        hash = crate::driver::mix(hash ^ word);
-    }
-    hash
-}
-
 impl Checker {
-    pub(super) fn new(members: u64) -> Checker {
+    pub(super) fn new(members: u64, compare_one_in: u64) -> Checker {
         Checker {
             seen: (1..=members).map(|id| (id, Seen::default())).collect(),
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
+            history: History::default(),
             chains: BTreeMap::new(),
             fingerprints: BTreeMap::new(),
+            compare_one_in,
             compared: 0,
             refused: 0,
             changes: false,
@@ -96,27 +93,56 @@ impl Checker {
         self.seen.entry(id).or_default()
     }
 
+    /// All changes so far.
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
     /// A member started: what it has applied is read from its store, which has told no events of it.
-    pub(super) fn started(&mut self, id: u64, core: &Core, _now: Micros) {
-        let everything = KeyRange::new(vec![0u8], vec![0u8]);
-        let mut hash = 0;
-        let mut from = 2;
-        while let Ok(page) = core.reader().history(&everything, from, 1_000) {
+    pub(super) fn started(&mut self, id: u64, core: &Core) -> Result<(), ReadError> {
+        let reader = core.reader();
+        self.history.read_on(&reader)?;
+        let position = reader.position();
+        let mut from = (position.revision - LOOK_BACK).max(position.compacted + 1).max(2);
+        let mut hash = self.history.chain_at(from - 1);
+        while from <= position.revision {
+            let page = reader.history(&KeyRange::all(), from, LOOK_BACK as usize)?;
             hash = page.events.iter().fold(hash, chain);
             from = page.next;
-            if page.next > page.current {
-                break;
-            }
         }
         let seen = self.of(id);
         (seen.chain, seen.commit, seen.applied) = (hash, 0, 0);
+        Ok(())
     }
 
     pub(super) fn stopped(&mut self, _id: u64) {}
 
-    pub(super) fn events(&mut self, id: u64, batch: &EventBatch) {
+    /// Somebody has given up entries that were applied: from now on the members may come to something else.
+    pub fn give_up_what_was_applied(&mut self) {
+        self.history = History::default();
+        self.chains.clear();
+        self.fingerprints.clear();
+    }
+
+    /// A member has lost its term and vote with its disk. That it had wanted to lead itself binds nobody any more; whom it voted for
+    /// it still must not contradict.
+    pub(super) fn forgot(&mut self, id: u64) {
+        self.votes.retain(|(voter, _), candidate| *voter != id || *candidate != id);
+        let seen = self.of(id);
+        (seen.term, seen.term_sent) = (0, 0);
+    }
+
+    /// A member told what it has done.
+    pub(super) fn events(&mut self, id: u64, batch: &EventBatch, core: Option<&Core>) -> Result<(), String> {
+        self.history.take(&batch.events);
+        match core.map(|core| self.history.read_on(&core.reader())) {
+            // a member whose disk errs may have said nothing, and another one will
+            None | Some(Ok(()) | Err(ReadError::Fault(_))) => {}
+            Some(Err(refused)) => return Err(format!("member {id} does not tell what it has: {refused}")),
+        }
         let seen = self.of(id);
         seen.chain = batch.events.iter().fold(seen.chain, chain);
+        Ok(())
     }
 
     pub(super) fn refused(
@@ -166,7 +192,7 @@ impl Checker {
         Ok(())
     }
 
-    pub(super) fn stepped(&mut self, id: u64, core: &Core) -> Result<(), String> {
+    pub(super) fn stepped(&mut self, id: u64, core: &Core, disk_errs: bool) -> Result<(), String> {
         let standing = core.driver().standing();
         let applied = core.driver().view().applied();
         if standing.leads {
@@ -194,16 +220,23 @@ impl Checker {
         }
         seen.applied = applied;
         let now = seen.chain;
-        self.compare(id, applied, now, core)
+        self.compare(id, applied, now, core, disk_errs)
     }
 
-    fn compare(&mut self, id: u64, applied: u64, now: u64, core: &Core) -> Result<(), String> {
+    fn compare(
+        &mut self,
+        id: u64,
+        applied: u64,
+        now: u64,
+        core: &Core,
+        disk_errs: bool,
+    ) -> Result<(), String> {
         let (other, was) = *self.chains.entry(applied).or_insert((id, now));
         if was != now {
             return Err(format!("members {other} and {id} applied different changes up to entry {applied}"));
         }
         self.compared += u64::from(other != id);
-        if crate::driver::mix(applied).is_multiple_of(FINGERPRINT_ONE_IN) {
+        if !disk_errs && crate::driver::mix(applied).is_multiple_of(self.compare_one_in) {
             self.compare_stores(id, applied, core)?;
         }
         Ok(())

@@ -9,17 +9,21 @@ use super::tally::{Did, Tally};
 use crate::proposal::{Busy, Outcome, ReplyTo, Request};
 use coffer_engine::Micros;
 use coffer_engine::command::{
-    Applied, Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, Reply, TxnOp,
-    TxnRequest,
+    Applied, Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest,
+    Reply, TxnOp, TxnRequest,
 };
 use coffer_engine::disk::sim::rng::Rng;
-use coffer_engine::error::Refusal;
+use coffer_engine::error::{ReadError, Refusal};
 use coffer_engine::mvcc::{Event, KeyRange};
 use coffer_engine::types::EventKind;
 use std::collections::BTreeMap;
 
 /// Keys that the clients write.
 const KEYS: u64 = 64;
+/// One request in so many gives up old versions.
+const COMPACT_ONE_IN: u64 = 150;
+/// A key is read at an old revision beside one request in so many.
+const LOOK_BACK_ONE_IN: u64 = 4;
 /// How long a client waits for an answer before it gives up, in simulated time.
 const PATIENCE_US: Micros = 2_000_000;
 /// Bytes of a value before what fills it up: the number, and which branch of a txn wrote it.
@@ -48,6 +52,7 @@ enum What {
     Revoke {
         id: i64,
     },
+    Compact,
 }
 
 /// What a txn compares of its key.
@@ -155,9 +160,11 @@ impl Clients {
     /// One of them asks one of the members for something, unless all wait.
     pub(super) fn ask(&mut self, cluster: &mut Cluster, members: &[u64]) {
         let now = cluster.now();
-        let before = self.waiting.len();
-        self.waiting.retain(|_, sent| *sent + PATIENCE_US > now);
-        self.unknown += before - self.waiting.len();
+        // the first number was sent first
+        while let Some(first) = self.waiting.first_entry().filter(|first| first.get() + PATIENCE_US <= now) {
+            first.remove();
+            self.unknown += 1;
+        }
         if self.waiting.len() >= self.habits.clients {
             return;
         }
@@ -168,11 +175,39 @@ impl Clients {
         };
         let number = self.asked.len() as u32;
         let reply_to = ReplyTo { mailbox: 0, slot: number, generation: 0 };
-        let (what, request) = self.think(number, reply_to);
+        let (what, request) = if !self.habits.only_puts && self.newest > 2 && self.rng.once_in(COMPACT_ONE_IN)
+        {
+            let revision = self.rng.between(self.newest as u64 / 2, self.newest as u64) as i64;
+            (What::Compact, Request::Propose { command: Command::Compact { revision }, reply_to })
+        } else {
+            self.think(number, reply_to)
+        };
         let elsewhere = leader != Some(member);
         self.asked.push(Asked { what, newest: self.newest, elsewhere, fate: Fate::Unknown });
         self.waiting.insert(number, now);
         cluster.submit(member, request);
+    }
+
+    /// Reads a key at a member as it was at some revision, now and then.
+    ///
+    /// # Errors
+    /// It was not so.
+    pub(super) fn look_back(
+        &mut self,
+        cluster: &Cluster,
+        members: &[u64],
+        tally: &mut Tally,
+    ) -> Result<(), String> {
+        if self.habits.only_puts || self.newest < 2 || !self.rng.once_in(LOOK_BACK_ONE_IN) {
+            return Ok(());
+        }
+        let member = members[self.rng.below(members.len() as u64) as usize];
+        let key = format!("key-{}", self.rng.below(KEYS));
+        let revision = self.rng.between(1, self.newest as u64) as i64;
+        if look_at(cluster, member, &key, revision)? {
+            tally.note(Did::OldRead);
+        }
+        Ok(())
     }
 
     fn think(&mut self, number: u32, reply_to: ReplyTo) -> (What, Request) {
@@ -228,7 +263,12 @@ impl Clients {
     ///
     /// # Errors
     /// It cannot be right.
-    pub(super) fn hear(&mut self, answer: &Answer, tally: &mut Tally) -> Result<(), String> {
+    pub(super) fn hear(
+        &mut self,
+        answer: &Answer,
+        cluster: &Cluster,
+        tally: &mut Tally,
+    ) -> Result<(), String> {
         let number = answer.to.slot;
         self.waiting.remove(&number);
         let Asked { what, newest, elsewhere, fate } = &mut self.asked[number as usize];
@@ -245,6 +285,7 @@ impl Clients {
                     ));
                 }
                 *fate = Fate::Done { revision: answer.revision, held: true };
+                look_at(cluster, member, &format!("key-{}", u64::from(number) % KEYS), answer.revision)?;
                 tally.note(Did::Read);
                 return Ok(());
             }
@@ -263,12 +304,17 @@ impl Clients {
                         (Did::Grant, false)
                     }
                     (Reply::LeaseRevoke, What::Revoke { .. }) => (Did::Revoke, false),
+                    (Reply::Compact, What::Compact) => (Did::Compaction, false),
                     _ => return Err(format!("request {number} ({what:?}) was answered {reply:?}")),
                 };
                 (did, *revision, held)
             }
             (Outcome::Applied(Applied { outcome: Err(Refusal::LeaseNotFound), .. }), _) => {
                 // its end was seen, or will be
+                *fate = Fate::Refused;
+                return Ok(());
+            }
+            (Outcome::Applied(Applied { outcome: Err(Refusal::Compacted), .. }), What::Compact) => {
                 *fate = Fate::Refused;
                 return Ok(());
             }
@@ -344,6 +390,30 @@ impl Clients {
             _ => Ok(()),
         }
     }
+}
+
+/// Compares a key at a member, at a revision, with what it was then; whether the member could tell.
+fn look_at(cluster: &Cluster, member: u64, key: &str, revision: i64) -> Result<bool, String> {
+    let Some(core) = cluster.core(member) else { return Ok(false) };
+    let (reader, range) = (core.reader(), KeyRange::single(key.to_owned()));
+    let found = match reader.range(&RangeRequest { range, revision, ..RangeRequest::default() }) {
+        Ok(found) => found,
+        Err(ReadError::Refused(Refusal::Compacted)) if reader.position().compacted > revision => {
+            return Ok(false);
+        }
+        Err(ReadError::Refused(Refusal::FutureRevision)) if reader.position().revision < revision => {
+            return Ok(false);
+        }
+        Err(ReadError::Fault(_)) if cluster.errs(member) => return Ok(false),
+        Err(error) => {
+            return Err(format!("member {member} does not tell of {key} at revision {revision}: {error}"));
+        }
+    };
+    let was = cluster.history().at(key.as_bytes(), revision);
+    if found.kvs.first() == was.map(|kv| &**kv) {
+        return Ok(true);
+    }
+    Err(format!("{key} at revision {revision} is {:?} at member {member}, and was {was:?}", found.kvs))
 }
 
 /// The keys as the history makes them.

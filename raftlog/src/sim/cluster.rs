@@ -1,8 +1,10 @@
 //! Simulated members, their disks, crashes and restarts: one event after the other, in the order of simulated time.
 
 use super::checker::Checker;
+use super::history::History;
 use super::images;
 use super::network::{Network, NetworkOptions, Travelling};
+use super::story::Story;
 use crate::core::{Core, CoreOptions, LOG_BYTES_MAX, Output};
 use crate::driver::{DriverOptions, mix};
 use crate::error::Error;
@@ -14,10 +16,12 @@ use coffer_engine::command::Member;
 use coffer_engine::disk::sim::SimDisk;
 use coffer_engine::disk::sim::rng::Rng;
 use coffer_engine::disk::{Completion, Disk};
+use coffer_engine::error::ReadError;
 use coffer_engine::store::{StoreOptions, StoreStats};
-use coffer_engine::wal::WalOptions;
+use coffer_engine::wal::{Loss, WalOptions};
 use coffer_engine::watch::EventBatch;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The cluster that all simulated members belong to.
@@ -54,8 +58,12 @@ pub struct ClusterOptions {
     pub keep_bytes: u64,
     /// The same on disk.
     pub keep_log_bytes: u64,
+    /// One applied entry in so many is one at which the members' whole stores are compared.
+    pub compare_one_in: u64,
     /// How much faster or slower a member's clock may run than the time, in millionths.
     pub drift_ppm: u64,
+    /// Only these moves are made, if that is said ([`Cluster::next_move`]); 0 is the network's losing, doubling and holding up.
+    pub moves: Option<BTreeSet<u64>>,
 }
 
 impl ClusterOptions {
@@ -74,7 +82,9 @@ impl ClusterOptions {
             lease_reads: false,
             keep_bytes: 16 << 20,
             keep_log_bytes: 16 << 20,
+            compare_one_in: 32,
             drift_ppm: 0,
+            moves: None,
         }
     }
 }
@@ -143,9 +153,9 @@ impl Clock {
     }
 }
 
-struct Seat {
+pub(super) struct Seat {
     id: u64,
-    disk: SimDisk,
+    pub(super) disk: SimDisk,
     core: Option<Core>,
     clock: Clock,
     /// Until then its process stands still, if it does; what is sent to it waits.
@@ -161,7 +171,11 @@ struct Seat {
     pages: StoreStats,
     recycled: u64,
     read_again: u64,
-    lacks_pages: bool,
+    /// The last entry that is in its page file.
+    in_pages: u64,
+    pub(super) lacks_pages: bool,
+    /// Its disk has made an error with the page file: what is wrong there may be noticed at any time.
+    pub(super) errs: bool,
     /// The start that takes an image ends after so many operations of the disk.
     ends_after: Option<u64>,
 }
@@ -184,7 +198,9 @@ impl Seat {
             pages: StoreStats::default(),
             recycled: 0,
             read_again: 0,
+            in_pages: 0,
             lacks_pages: false,
+            errs: false,
             ends_after: None,
         }
     }
@@ -238,6 +254,8 @@ pub struct Cluster {
     crashes: u64,
     page_work: PageWork,
     lossy: bool,
+    story: Story,
+    moves: u64,
 }
 
 impl Cluster {
@@ -247,10 +265,12 @@ impl Cluster {
     /// Why one does not start.
     pub fn new(options: ClusterOptions) -> Result<Cluster, Error> {
         let mut rng = Rng::new(mix(options.seed));
+        let is_noisy = options.moves.as_ref().is_none_or(|moves| moves.contains(&0));
+        let network = if is_noisy { options.network } else { options.network.without_noise() };
         let seats = (1..=options.members).map(|id| Seat::new(id, rng.next_u64(), &options)).collect();
         let mut cluster = Cluster {
-            network: Network::new(options.network, rng.next_u64()),
-            checker: Checker::new(options.members),
+            network: Network::new(network, rng.next_u64()),
+            checker: Checker::new(options.members, options.compare_one_in),
             now: 1_000,
             seats,
             answers: Vec::new(),
@@ -262,6 +282,8 @@ impl Cluster {
             crashes: 0,
             page_work: PageWork::default(),
             lossy: options.members > 1,
+            story: Story::default(),
+            moves: 0,
             options,
         };
         for id in cluster.ids() {
@@ -298,27 +320,9 @@ impl Cluster {
         }
     }
 
-    /// Takes all files of a member that does not run.
-    pub fn empty_disk(&mut self, id: u64) {
-        let disk = &self.seat(id).disk;
-        disk.files().iter().for_each(|file| disk.remove_file(file));
-    }
-
-    /// Loses a member's page file, or damages it in many places; the member does not run.
-    pub fn spoil_pages(&mut self, id: u64, rng: &mut Rng) {
-        let seat = self.seat_mut(id);
-        seat.lacks_pages = true;
-        let (disk, pages) = (&seat.disk, Path::new("/pages"));
-        match disk.read_file(pages) {
-            Some(mut bytes) if !rng.once_in(3) => {
-                (0..1 + bytes.len() / 20_000).for_each(|_| {
-                    let at = rng.below(bytes.len() as u64) as usize;
-                    bytes[at] ^= 1 << rng.below(8);
-                });
-                disk.write_file(pages, bytes);
-            }
-            _ => disk.remove_file(pages),
-        }
+    /// The last entry that is in a member's page file, whether it runs or not.
+    pub fn in_pages(&self, id: u64) -> u64 {
+        self.seat(id).in_pages
     }
 
     /// Whether a member has no whole page file, and no image yet.
@@ -356,6 +360,34 @@ impl Cluster {
         self.events.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
+    /// Lets everything that happens from now on be told by [`Cluster::take_story`].
+    pub fn begin_story(&mut self) {
+        self.story.begin();
+    }
+
+    /// What happened, line by line.
+    pub fn take_story(&mut self) -> Vec<String> {
+        self.story.take()
+    }
+
+    /// The number of the next move, a fault or a change of members, unless it is left out: whoever looks for the reason of a failure
+    /// leaves out what does not matter.
+    pub fn next_move(&mut self) -> Option<u64> {
+        self.moves += 1;
+        let is_made = self.options.moves.as_ref().is_none_or(|moves| moves.contains(&self.moves));
+        is_made.then_some(self.moves)
+    }
+
+    /// Moves so far, those that were left out too.
+    pub fn moves(&self) -> u64 {
+        self.moves
+    }
+
+    /// Adds a line to that.
+    pub(super) fn tell(&mut self, line: impl FnOnce() -> String) {
+        self.story.tell(self.now, line);
+    }
+
     /// The simulated time.
     pub fn now(&self) -> Micros {
         self.now
@@ -369,6 +401,11 @@ impl Cluster {
     /// What was seen so far, and whether it was right.
     pub fn checker(&mut self) -> &mut Checker {
         &mut self.checker
+    }
+
+    /// All changes that any member ever made.
+    pub fn history(&self) -> &History {
+        self.checker.history()
     }
 
     /// Holds a member's whole store against every rule and against what others had at its applied index.
@@ -434,11 +471,11 @@ impl Cluster {
             .map(|(_, id)| id)
     }
 
-    fn seat(&self, id: u64) -> &Seat {
+    pub(super) fn seat(&self, id: u64) -> &Seat {
         &self.seats[id as usize - 1]
     }
 
-    fn seat_mut(&mut self, id: u64) -> &mut Seat {
+    pub(super) fn seat_mut(&mut self, id: u64) -> &mut Seat {
         &mut self.seats[id as usize - 1]
     }
 
@@ -499,15 +536,30 @@ impl Cluster {
         let took = images::adopt(&seat.disk, &recovery, seat.ends_after.take())?;
         let (disk, clock) = (seat.disk.clone(), seat.clock);
         let recovered = recovery::recover(&mut seat.disk, &recovery, &mut || clock.shows(disk.now()))?;
+        let (image, loss, pages) =
+            (if took { "an image" } else { "its page file" }, recovered.wal.loss(), recovered.pages.applied);
+        let forgot = recovered.wal.loss() == Some(Loss::Unknown);
         let from_pages = u64::from(recovered.pages.applied > 0);
         let ready_at = seat.disk.now().max(now);
         let core = Core::new(recovered, core_options, clock.shows(ready_at))?;
+        let standing = core.driver().standing();
+        self.tell(|| {
+            let lost = loss.map_or(String::new(), |loss| format!(", its log has lost {loss:?}"));
+            format!("{id} starts with {image} as of entry {pages}{lost}: {standing:?}")
+        });
         self.page_work.images += u64::from(took);
+        if forgot {
+            self.checker.forgot(id);
+        }
         let seat = self.seat_mut(id);
         seat.wake_at = Some(ready_at);
+        seat.in_pages = core.reader().durable_applied();
         (seat.pages, seat.recycled, seat.read_again) = (StoreStats::default(), 0, 0);
         self.page_work.from_pages += from_pages;
-        self.checker.started(id, &core, now);
+        self.checker.started(id, &core).map_err(|error| match error {
+            ReadError::Fault(fault) => Error::Fault(*fault),
+            ReadError::Refused(refused) => Error::Unusable(refused.to_string()),
+        })?;
         self.seat_mut(id).core = Some(core);
         Ok(ready_at)
     }
@@ -526,6 +578,7 @@ impl Cluster {
             Crash::Kill => seat.disk.kill(),
         }
         self.crashes += 1;
+        self.tell(|| format!("{id} goes down: {crash:?}"));
         self.checker.stopped(id);
         self.note(0xdead_0000 | id);
         if crash == Crash::Kill {
@@ -609,6 +662,9 @@ impl Cluster {
     }
 
     fn receive(&mut self, travelling: &Travelling) -> Result<(), String> {
+        if self.core(travelling.envelope.to).is_some() {
+            self.story.tell_message(self.now, travelling);
+        }
         let seat = self.seat_mut(travelling.envelope.to);
         let Some(core) = seat.core.as_mut() else { return Ok(()) };
         seat.touched = true;
@@ -672,11 +728,14 @@ impl Cluster {
             self.take_post(id, post)?;
         }
         if let Some(core) = &self.seats[at].core {
-            self.checker.stepped(id, core)?;
+            self.checker.stepped(id, core, self.seats[at].errs)?;
             let status = core.status();
             let (pages, recycled) = (core.page_stats(), core.wal().stats().segments_recycled);
             let read_again = core.entries_read_again();
+            let in_pages = (pages.checkpoints > self.seats[at].pages.checkpoints)
+                .then(|| core.reader().durable_applied());
             let seat = &mut self.seats[at];
+            seat.in_pages = in_pages.unwrap_or(seat.in_pages);
             self.page_work.checkpoints += pages.checkpoints - seat.pages.checkpoints;
             self.page_work.spilled += pages.pages_spilled - seat.pages.pages_spilled;
             self.page_work.recycled += recycled - seat.recycled;
@@ -689,7 +748,7 @@ impl Cluster {
 
     fn take_post(&mut self, member: u64, post: Post) -> Result<(), String> {
         if let Some(batch) = post.events {
-            self.checker.events(member, &batch);
+            self.checker.events(member, &batch, self.seats[member as usize - 1].core.as_ref())?;
             let (at, run) = (self.now, self.starts(member));
             if let Some(kept) = &mut self.events {
                 kept.push(Events { member, run, at, batch });

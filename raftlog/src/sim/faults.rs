@@ -110,6 +110,7 @@ impl Faults {
         if (9..=16).contains(&kind) && member == other {
             return;
         }
+        let Some(number) = cluster.next_move() else { return };
         let (from, to) = (member, other);
         let did = match kind {
             0..=7 => {
@@ -167,6 +168,7 @@ impl Faults {
                 Did::HandedOver
             }
         };
+        cluster.tell(|| format!("move {number}: {} ({from}, {to}, {} us)", did.name(), until - now));
         tally.note(did);
     }
 

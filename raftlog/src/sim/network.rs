@@ -33,6 +33,13 @@ impl Default for NetworkOptions {
     }
 }
 
+impl NetworkOptions {
+    /// Every message comes once, and most in order.
+    pub fn without_noise(self) -> NetworkOptions {
+        NetworkOptions { drop_one_in: 0, double_one_in: 0, hold_up_one_in: 0, ..self }
+    }
+}
+
 /// A message on its way.
 #[derive(Clone, Debug)]
 pub struct Travelling {

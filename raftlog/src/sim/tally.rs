@@ -50,6 +50,12 @@ happenings! {
     Watched = "events watched",
     /// A watcher went on at another member.
     WatcherMoved = "watchers moved",
+    /// One found that what it had not seen was compacted.
+    ListedAnew = "watchers that came after a compaction",
+    /// A key was read as it had been at an older revision.
+    OldRead = "reads of old revisions",
+    /// Old versions were given up.
+    Compaction = "compactions",
     /// A learner was taken in.
     LearnerAdded = "learners added",
     /// A learner became a voter.
@@ -72,6 +78,12 @@ happenings! {
     Emptied = "emptied and replaced",
     /// A member's page file was lost or damaged, and it started again with an image.
     PagesRepaired = "page files lost or damaged, and repaired",
+    /// A member's log was damaged or lost, and it had all of it again from the others.
+    LogRepaired = "logs damaged or lost, and repaired",
+    /// A disk wrote elsewhere or nowhere, or did not give what it had, and its member noticed.
+    ErrorFound = "disks that erred, noticed and repaired",
+    /// What was wrong there was needed no more.
+    ErrorHarmless = "disks that erred where it did not matter",
     /// A process was killed.
     Killed = "killed",
     /// A machine lost its power.

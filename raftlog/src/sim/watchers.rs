@@ -2,9 +2,11 @@
 //! of etcd does: it reads what it missed, then hears what is published. Each must see all of history, once and in order.
 
 use super::cluster::{Cluster, Events};
+use super::history::History;
 use super::tally::{Did, Tally};
 use crate::driver::mix;
 use coffer_engine::disk::sim::rng::Rng;
+use coffer_engine::error::{ReadError, Refusal};
 use coffer_engine::mvcc::{Event, KeyRange};
 
 /// How many there are.
@@ -25,6 +27,14 @@ pub(super) struct Seen {
 impl Seen {
     pub(super) fn nothing() -> Seen {
         Seen { next: 2, events: 0, hash: 0 }
+    }
+
+    /// Nothing but what `history` has before revision `next`.
+    pub(super) fn before(history: &History, next: i64) -> Result<Seen, String> {
+        let mut seen = Seen::nothing();
+        let events = history.since(seen.next);
+        seen.take(&events[..events.partition_point(|event| event.kv.mod_revision < next)], next - 1)?;
+        Ok(seen)
     }
 
     /// Takes events up to revision `to` from a stretch that may begin before what is wanted.
@@ -71,7 +81,12 @@ impl Watchers {
     }
 
     /// A member published something.
-    pub(super) fn hear(&mut self, events: &Events, tally: &mut Tally) -> Result<(), String> {
+    pub(super) fn hear(
+        &mut self,
+        events: &Events,
+        history: &History,
+        tally: &mut Tally,
+    ) -> Result<(), String> {
         for (number, watcher) in self.watchers.iter_mut().enumerate() {
             let listens = (watcher.member, watcher.run) == (events.member, events.run);
             if !listens || events.batch.revision < watcher.seen.next {
@@ -79,6 +94,7 @@ impl Watchers {
             }
             let before = watcher.seen.events;
             let taken = watcher.seen.take(&events.batch.events, events.batch.revision);
+            let taken = taken.and_then(|()| history.check_before(&events.batch.events, 0));
             taken.map_err(|wrong| format!("watcher {number} at member {} {wrong}", events.member))?;
             (before..watcher.seen.events).for_each(|_| tally.note(Did::Watched));
         }
@@ -108,9 +124,9 @@ impl Watchers {
             if watcher.member != 0 {
                 tally.note(Did::WatcherMoved);
             }
-            (watcher.member, watcher.run) = (member, cluster.starts(member));
-            catch_up(cluster, member, &mut watcher.seen)
+            let told = catch_up(cluster, member, &mut watcher.seen, tally)
                 .map_err(|wrong| format!("watcher {number}, new at member {member}, {wrong}"))?;
+            (watcher.member, watcher.run) = if told { (member, cluster.starts(member)) } else { (0, 0) };
         }
         Ok(())
     }
@@ -126,15 +142,28 @@ impl Watchers {
     }
 }
 
-/// Reads on to the member's current revision.
-fn catch_up(cluster: &Cluster, member: u64, seen: &mut Seen) -> Result<(), String> {
-    let Some(core) = cluster.core(member) else { return Ok(()) };
-    let reader = core.reader();
+/// Reads on to the member's current revision; not if its disk errs. What is compacted nobody is told any more: a client lists the keys instead, and here
+/// it is known what that would have shown.
+fn catch_up(cluster: &Cluster, member: u64, seen: &mut Seen, tally: &mut Tally) -> Result<bool, String> {
+    let Some(core) = cluster.core(member) else { return Ok(false) };
+    let (reader, history) = (core.reader(), cluster.history());
     loop {
-        let page = reader.history(&KeyRange::all(), seen.next, PAGE).map_err(|error| error.to_string())?;
+        let page = match reader.history(&KeyRange::all(), seen.next, PAGE) {
+            Err(ReadError::Refused(Refusal::Compacted)) => {
+                let compacted = reader.position().compacted;
+                let missed = history.since(seen.next);
+                let missed = &missed[..missed.partition_point(|event| event.kv.mod_revision <= compacted)];
+                seen.take(missed, compacted)?;
+                tally.note(Did::ListedAnew);
+                continue;
+            }
+            Err(ReadError::Fault(_)) if cluster.errs(member) => return Ok(false),
+            page => page.map_err(|error| error.to_string())?,
+        };
+        history.check_before(&page.events, reader.position().compacted)?;
         seen.take(&page.events, page.next.min(page.current + 1) - 1)?;
         if page.next > page.current {
-            return Ok(());
+            return Ok(true);
         }
     }
 }

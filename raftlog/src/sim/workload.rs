@@ -11,7 +11,7 @@ use crate::driver::mix;
 use crate::error::Error;
 use coffer_engine::Micros;
 use coffer_engine::disk::sim::rng::Rng;
-use coffer_engine::mvcc::{Event, KeyRange};
+use coffer_engine::mvcc::KeyRange;
 use std::fmt;
 
 /// How long members may take, once all is mended, to agree on everything.
@@ -32,8 +32,10 @@ pub struct WorkloadOptions {
     pub least_faults: u64,
     /// Requests under way at most.
     pub clients: usize,
-    /// Between two requests of all clients.
+    /// Between two moments at which clients ask for something.
     pub request_every_us: (Micros, Micros),
+    /// Requests at such a moment.
+    pub requests_at_once: (u64, u64),
     /// What befalls them.
     pub faults: FaultOptions,
     /// Members come and go.
@@ -45,6 +47,15 @@ pub struct WorkloadOptions {
 }
 
 impl WorkloadOptions {
+    /// `clients` and `crashes` name the other kinds than several members.
+    pub fn of_kind(kind: &str, seed: u64) -> WorkloadOptions {
+        match kind {
+            "clients" => WorkloadOptions::many_clients(seed),
+            "crashes" => WorkloadOptions::one_member(seed),
+            _ => WorkloadOptions::several_members(seed),
+        }
+    }
+
     /// Three members, or five, and five hundred commands.
     pub fn several_members(seed: u64) -> WorkloadOptions {
         let kind = mix(seed);
@@ -69,6 +80,7 @@ impl WorkloadOptions {
             least_faults: 5,
             clients: 8,
             request_every_us: (100, 3_000),
+            requests_at_once: (1, 1),
             faults: FaultOptions {
                 every_us: (20_000, 400_000),
                 down_us: (1_000, 500_000),
@@ -78,6 +90,20 @@ impl WorkloadOptions {
             changes: true,
             only_puts: false,
             fills: false,
+        }
+    }
+
+    /// The same with so many clients that much is done at once.
+    pub fn many_clients(seed: u64) -> WorkloadOptions {
+        let options = WorkloadOptions::several_members(seed);
+        WorkloadOptions {
+            cluster: ClusterOptions { compare_one_in: 512, ..options.cluster },
+            acknowledged: 20_000,
+            least_faults: 10,
+            clients: 500,
+            request_every_us: (0, 1_600),
+            requests_at_once: (1, 64),
+            ..options
         }
     }
 
@@ -96,6 +122,7 @@ impl WorkloadOptions {
             least_faults: 0,
             clients: 8,
             request_every_us: (20, 1_000),
+            requests_at_once: (1, 1),
             faults: FaultOptions {
                 every_us: (500, 12_000),
                 down_us: (0, 3_000),
@@ -207,6 +234,17 @@ pub fn run(options: &WorkloadOptions) -> Result<Report, String> {
     Run::new(options).and_then(|mut run| run.go()).map_err(|wrong| format!("seed {seed}: {wrong}"))
 }
 
+/// The same, and tells all that happened, in how many moves.
+pub fn tell(options: &WorkloadOptions) -> (Result<Report, String>, u64, Vec<String>) {
+    let mut run = match Run::new(options) {
+        Ok(run) => run,
+        Err(wrong) => return (Err(wrong), 0, Vec::new()),
+    };
+    run.cluster.begin_story();
+    let outcome = run.go();
+    (outcome, run.cluster.moves(), run.cluster.take_story())
+}
+
 struct Run {
     options: WorkloadOptions,
     cluster: Cluster,
@@ -253,9 +291,10 @@ impl Run {
     }
 
     fn go(&mut self) -> Result<Report, String> {
+        let any_moves = self.options.cluster.moves.is_none();
         while self.clients.acknowledged < self.options.acknowledged
-            || self.cluster.crashes() < self.options.crashes
-            || self.tally.faults() < self.options.least_faults
+            || any_moves && self.cluster.crashes() < self.options.crashes
+            || any_moves && self.tally.faults() < self.options.least_faults
         {
             let at = self.next_request.min(self.faults.next()).min(self.changes.next());
             self.run_until(at)?;
@@ -267,7 +306,11 @@ impl Run {
                 if self.options.fills {
                     self.faults.fill_or_empty_a_disk(&self.cluster, self.changes.members());
                 }
-                self.clients.ask(&mut self.cluster, self.changes.members());
+                let (least, most) = self.options.requests_at_once;
+                for _ in 0..self.rng.between(least, most) {
+                    self.clients.ask(&mut self.cluster, self.changes.members());
+                    self.clients.look_back(&self.cluster, self.changes.members(), &mut self.tally)?;
+                }
                 let (low, high) = self.options.request_every_us;
                 self.next_request = at + self.rng.between(low, high);
             }
@@ -289,7 +332,7 @@ impl Run {
     fn run_until(&mut self, at: Micros) -> Result<(), String> {
         self.cluster.run_until(at)?;
         for events in self.cluster.take_events() {
-            self.watchers.hear(&events, &mut self.tally)?;
+            self.watchers.hear(&events, self.cluster.history(), &mut self.tally)?;
             for event in &events.batch.events {
                 self.clients.holders.see(event, events.at, &mut self.tally)?;
             }
@@ -298,17 +341,21 @@ impl Run {
             if answer.to.generation == changes::GENERATION {
                 self.changes.hear(&answer, &self.cluster, &mut self.tally)?;
             } else {
-                self.clients.hear(&answer, &mut self.tally)?;
+                self.clients.hear(&answer, &self.cluster, &mut self.tally)?;
             }
         }
         let members = self.changes.members();
         self.watchers.move_on(&self.cluster, members, &mut self.rng, &mut self.tally)?;
-        for (id, error) in &self.cluster.faults()[self.stopped..] {
-            if !matches!(error, Error::Removed) || !self.changes.may_be_removed(*id) {
-                return Err(format!("member {id} stopped: {error}"));
+        while let Some((id, error)) = self.cluster.faults().get(self.stopped) {
+            let id = *id;
+            match error {
+                Error::Removed if self.changes.may_be_removed(id) => {}
+                // its shell would have it start again with an image
+                Error::Fault(_) if self.cluster.errs(id) => self.cluster.give_up_pages(id),
+                error => return Err(format!("member {id} stopped: {error}")),
             }
+            self.stopped += 1;
         }
-        self.stopped = self.cluster.faults().len();
         Ok(())
     }
 
@@ -348,40 +395,38 @@ impl Run {
         self.changes.are_done() && first.is_some() && ends.all(|end| end == first)
     }
 
-    /// Everything acknowledged is on every member exactly once, at the revision that was told; all members have the
-    /// same history and the same state, and every watcher saw that history.
+    /// Everything acknowledged was done exactly once, at the revision that was told; all members have the same history, as far as it
+    /// is not compacted, and the same state, and every watcher saw that history.
     fn hold_against(&mut self) -> Result<(), String> {
-        let members = self.changes.members().to_vec();
-        let history = self.history(members[0])?;
-        self.clients.hold_against(&history)?;
-        let revision = history.last().map_or(1, |event| event.kv.mod_revision);
-        let mut seen = Seen::nothing();
-        seen.take(&history, revision)?;
-        self.watchers.hold_against(seen)?;
-        for id in members {
-            let mut other = Seen::nothing();
-            other.take(&self.history(id)?, revision)?;
-            if other != seen {
+        let history = self.cluster.history();
+        self.clients.hold_against(history.since(2))?;
+        let all = Seen::before(history, history.last() + 1)?;
+        self.watchers.hold_against(all)?;
+        for &id in self.changes.members() {
+            if self.history_of(id)? != all {
                 return Err(format!("the history of member {id} is another one"));
             }
+        }
+        for &id in self.changes.members() {
             self.cluster.check_store(id)?;
         }
         Ok(())
     }
 
-    /// All changes of all keys that a member has applied.
-    fn history(&self, id: u64) -> Result<Vec<Event>, String> {
+    /// All changes of all keys that a member has, behind those that it has given up.
+    fn history_of(&self, id: u64) -> Result<Seen, String> {
         let core = self.cluster.core(id).ok_or_else(|| format!("member {id} does not run"))?;
-        let (mut out, mut from) = (Vec::new(), 2);
+        let mut from = (core.reader().position().compacted + 1).max(2);
+        let mut seen = Seen::before(self.cluster.history(), from)?;
         loop {
             let page = core
                 .reader()
                 .history(&KeyRange::all(), from, 10_000)
                 .map_err(|refusal| refusal.to_string())?;
-            out.extend(page.events);
             from = page.next;
+            seen.take(&page.events, from - 1)?;
             if page.next > page.current {
-                return Ok(out);
+                return Ok(seen);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The driver alone: what it holds back, what it refuses, and when it campaigns.
 
 use bytes::Bytes;
-use coffer_engine::wal::HardState;
+use coffer_engine::wal::{HardState, Loss};
 use coffer_raftlog::driver::{Driver, DriverOptions};
 use coffer_raftlog::ready::Work;
 use coffer_raftlog::storage::LogView;
@@ -211,6 +211,18 @@ fn a_leader_sends_entries_before_they_are_durable_and_applies_them_after() {
     assert_eq!(committed, [2]);
 }
 
+/// It may not know yet what its predecessor committed.
+#[test]
+fn a_new_leader_tells_readers_no_index_before_an_entry_of_its_own_term_is_committed() {
+    let mut out = Vec::new();
+    let mut driver = elected(&mut out);
+    let works = all_ready(&mut driver, &mut out);
+    driver.persisted(newest(&works), &mut out);
+    assert_eq!((driver.standing().leads, driver.read_index()), (true, None));
+    driver.step(Message { index: 2, ..from_two(MessageType::MsgAppendResponse, 2) }).unwrap();
+    assert_eq!(driver.read_index(), Some(2));
+}
+
 #[test]
 fn a_sole_voter_wins_at_once_and_applies_nothing_before_its_term_is_durable() {
     let mut driver = driver(&[1], 1);
@@ -337,6 +349,41 @@ fn appends_are_not_taken_while_too_much_waits_to_be_applied() {
     driver.step(big(2)).unwrap();
     assert_eq!(driver.step(big(3)), Err(Refused::Full));
     driver.step(from_two(MessageType::MsgHeartbeat, 2)).unwrap();
+}
+
+#[test]
+fn an_append_that_is_not_taken_says_nothing_about_a_damaged_log() {
+    let lost = Loss::Entries { term: 1, index: 20 };
+    for (loss, is_full) in [(Loss::Unknown, false), (lost, false), (lost, true)] {
+        let mut driver = driver(&[1, 2, 3], 4);
+        driver.owe(loss, std::iter::empty());
+        if is_full {
+            let mut old = append(1, 4, 1, 1, 1);
+            old.entries[0].data = vec![0; 2 * LOG_BYTES as usize].into();
+            driver.step(old).unwrap();
+        }
+        // a new leader has other entries from the second on
+        let taken = driver.step(append(2, 1, 1, 8, 1));
+        assert_eq!(taken, if is_full { Err(Refused::Full) } else { Ok(()) });
+        // before it lost them this member had acknowledged some, and the leader heard of that late
+        driver.step(Message { commit: 4, ..from_two(MessageType::MsgHeartbeat, 2) }).unwrap();
+        let is_taken = loss == lost && !is_full;
+        assert_eq!(driver.standing().commit, if is_taken { 4 } else { 1 }, "{loss:?}, full: {is_full}");
+    }
+}
+
+#[test]
+fn an_append_from_before_the_commit_index_says_nothing_about_a_damaged_log_either() {
+    let mut driver = driver(&[1, 2, 3], 8);
+    driver.owe(Loss::Entries { term: 1, index: 20 }, std::iter::empty());
+    driver.step(append(1, 4, 1, 0, 4)).unwrap();
+    assert_eq!(driver.standing().commit, 4);
+    // a new leader has others than this member behind the fourth; raft-rs answers and takes none of them
+    let mut late = append(2, 3, 1, 5, 4);
+    late.entries[0].term = 1;
+    driver.step(late).unwrap();
+    driver.step(Message { commit: 8, ..from_two(MessageType::MsgHeartbeat, 2) }).unwrap();
+    assert_eq!(driver.standing().commit, 4);
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Who leads three members, and how it changes: leases whose holders are not cheated, disks that stand still, handing over.
 
-use crate::support::{long, to};
-use coffer_engine::command::Command;
+use crate::support::{long, put, to};
+use coffer_engine::command::{Command, RangeRequest};
 use coffer_engine::disk::sim::rng::Rng;
+use coffer_engine::mvcc::KeyRange;
 use coffer_raftlog::proposal::{Outcome, Request};
 use coffer_raftlog::sim::cluster::{Cluster, ClusterOptions, Crash};
+use coffer_raftlog::sim::network::NetworkOptions;
 
 const SECOND: u64 = 1_000_000;
 const LEASE: i64 = 5;
@@ -219,10 +221,7 @@ fn a_leader_whose_disk_stands_still_hands_over() {
         let old = cluster.leader().unwrap();
         cluster.disk(old).set_latency(3_600 * SECOND, 3_600 * SECOND);
         let other = old % 3 + 1;
-        let put = |slot: u32| Request::Propose {
-            command: crate::support::put("k", &slot.to_string()),
-            reply_to: to(slot),
-        };
+        let put = |slot: u32| Request::Propose { command: put("k", &slot.to_string()), reply_to: to(slot) };
         cluster.submit(old, put(1));
         cluster.run_until(15 * SECOND).unwrap();
         let new = cluster.leader().unwrap();
@@ -248,7 +247,7 @@ fn a_leader_that_is_asked_to_hands_over_without_a_lost_request() {
         let next = old % 3 + 1;
         cluster.core_mut(old).unwrap().hand_over(Some(next));
         for slot in 1..=30 {
-            let command = crate::support::put("k", &slot.to_string());
+            let command = put("k", &slot.to_string());
             cluster.submit(u64::from(slot % 3) + 1, Request::Propose { command, reply_to: to(slot) });
             cluster.run_until(cluster.now() + 1_000).unwrap();
         }
@@ -324,4 +323,32 @@ fn a_leader_that_is_cut_off_answers_reads_only_while_nobody_else_can_lead() {
         }
         assert!(answered > 20, "seed {seed}: {answered} reads without the others");
     }
+}
+
+/// A leader that starts anew does not know what it took before, and must not say that it took nothing.
+#[test]
+fn a_command_of_which_a_second_copy_comes_after_its_leader_has_started_anew_is_done_once() {
+    let mut survived = 0;
+    for seed in 0..if long() { 2_000 } else { 60 } {
+        let options = ClusterOptions::new(seed, 3);
+        let network = NetworkOptions { double_one_in: 1, ..options.network };
+        let mut cluster = Cluster::new(ClusterOptions { network, ..options }).unwrap();
+        cluster.run_until(10 * SECOND).unwrap();
+        let leader = cluster.leader().unwrap();
+        for number in 0..40 {
+            let command = put(&format!("k{number}"), "once");
+            cluster.submit(leader % 3 + 1, Request::Propose { command, reply_to: to(number) });
+            cluster.run_until(cluster.now() + 100).unwrap();
+        }
+        cluster.crash(leader, Crash::Kill);
+        cluster.start(leader).unwrap();
+        cluster.run_until(cluster.now() + 20 * SECOND).unwrap();
+        let reader = cluster.core(leader).unwrap().reader();
+        let found =
+            reader.range(&RangeRequest { range: KeyRange::all(), ..RangeRequest::default() }).unwrap();
+        let twice: Vec<_> = found.kvs.iter().filter(|kv| kv.version != 1).map(|kv| &kv.key).collect();
+        assert!(twice.is_empty(), "seed {seed}: {twice:?} were put twice");
+        survived += found.kvs.len();
+    }
+    assert!(survived > 1_000, "{survived}");
 }

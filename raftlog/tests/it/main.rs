@@ -2,15 +2,16 @@
 
 mod adopt;
 mod changes;
+mod damage;
 mod driver;
 mod leaders;
 mod lease;
-
 mod members;
 mod members_change;
 mod node;
 mod pages;
 mod recovery;
+mod released;
 mod solo;
 mod support;
 mod unbegun;

@@ -1,9 +1,9 @@
 //! Several of the shipped members in one thread, from one seed: whatever befalls them, what their clients were told stays true.
 
 use crate::support::long;
-use coffer_raftlog::sim::workload::{Report, WorkloadOptions, run};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use coffer_raftlog::sim::runs;
+use coffer_raftlog::sim::workload::{Report, WorkloadOptions, run, tell};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Seeds that are the same in every run; each is run twice.
@@ -16,10 +16,19 @@ const THREADS: usize = 2;
 /// Each thing that can happen has to, once in so many seeds.
 const SEEDS_PER_HAPPENING: u64 = 40;
 
+fn options(seed: u64) -> WorkloadOptions {
+    let kind = std::env::var("COFFER_KIND").unwrap_or_default();
+    let mut options = WorkloadOptions::of_kind(&kind, seed);
+    // what is left of a run that failed
+    options.cluster.moves = std::env::var("COFFER_MOVES")
+        .ok()
+        .map(|moves| moves.split(',').filter_map(|number| number.parse().ok()).collect());
+    options
+}
+
 fn run_one(seed: u64, twice: bool) -> Result<Report, String> {
-    let options = WorkloadOptions::several_members(seed);
-    let report = run(&options)?;
-    if twice && run(&options)? != report {
+    let report = run(&options(seed))?;
+    if twice && run(&options(seed))? != report {
         return Err(format!("seed {seed} did not repeat"));
     }
     Ok(report)
@@ -27,34 +36,30 @@ fn run_one(seed: u64, twice: bool) -> Result<Report, String> {
 
 /// Runs seeds until one fails.
 fn run_all(seeds: &[u64], twice: bool) -> Report {
-    let (next, failed, all) = (AtomicUsize::new(0), AtomicBool::new(false), Mutex::new(Report::default()));
-    let work = || {
-        while let Some(&seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if failed.load(Ordering::Relaxed) {
-                return;
-            }
-            let outcome = std::panic::catch_unwind(|| run_one(seed, twice));
-            match outcome.unwrap_or_else(|_| Err(format!("seed {seed}: a member panicked"))) {
-                Ok(report) => all.lock().unwrap().add(&report),
-                Err(why) => {
-                    failed.store(true, Ordering::Relaxed);
-                    println!(
-                        "{why}\nagain: COFFER_SEED={seed} cargo test --profile ci -p coffer-raftlog --test it members::"
-                    );
-                }
-            }
-        }
-    };
-    std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(work))));
-    let all = all.into_inner().unwrap();
+    let next = AtomicUsize::new(0);
+    let next = || seeds.get(next.fetch_add(1, Ordering::Relaxed)).copied();
+    let (all, _, failure) = runs::run_all(THREADS, &next, &|seed| run_one(seed, twice));
     println!("{} seeds in all: {all}\n{}", seeds.len(), all.tally);
-    assert!(!failed.into_inner(), "a seed failed, see above");
+    if let Some((seed, why)) = failure {
+        println!("{why}");
+        println!("{}", runs::explain(&options(seed), "members"));
+        panic!("seed {seed} failed, see above");
+    }
     all
 }
 
 /// The one seed that is asked for.
 fn only() -> Option<u64> {
     std::env::var("COFFER_SEED").ok()?.parse().ok()
+}
+
+/// What happened in the run that is asked for, line by line.
+#[test]
+fn a_story_is_written_where_one_is_wanted() {
+    let Some(file) = std::env::var_os("COFFER_STORY") else { return };
+    let (outcome, _, story) = tell(&options(only().unwrap_or(1)));
+    std::fs::write(file, story.join("\n")).unwrap();
+    println!("{outcome:?}");
 }
 
 #[test]

@@ -17,11 +17,23 @@ import (
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 )
 
-// CofferRequests gives the requests that a member, which is alone, has committed, in their order; none if a checkpoint let go of
-// the first of them. COFFER_LOG_ENTRIES names the program that prints a
-// log's commands.
+// CofferRequests gives the requests that the members have committed, in their order, from the log that has most of them; none if all
+// of them have let go of the first ones. COFFER_LOG_ENTRIES names the program that prints a log's commands.
 func CofferRequests(cluster *e2e.EtcdProcessCluster) ([]model.EtcdRequest, error) {
-	member := cluster.Procs[0]
+	var most []model.EtcdRequest
+	for _, member := range cluster.Procs {
+		requests, err := requestsOf(member)
+		if err != nil {
+			return nil, err
+		}
+		if len(requests) > len(most) {
+			most = requests
+		}
+	}
+	return most, nil
+}
+
+func requestsOf(member e2e.EtcdProcess) ([]model.EtcdRequest, error) {
 	printed, err := exec.Command(os.Getenv("COFFER_LOG_ENTRIES"), filepath.Join(memberDataDir(member), "wal"), "--all").Output()
 	if err != nil {
 		return nil, fmt.Errorf("reading the log: %w", err)

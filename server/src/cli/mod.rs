@@ -15,6 +15,7 @@
 mod args;
 mod calling;
 mod check;
+mod from_etcd;
 mod member;
 mod part_file;
 mod print;
@@ -22,6 +23,7 @@ mod progress;
 mod recover;
 mod restore;
 mod save;
+mod staging;
 mod status;
 
 use crate::config;

@@ -3,16 +3,18 @@
 //! ```text
 //! checksum > every page, all trees > page file of the new owner > begun anew > log with the first entry > named
 //! ```
-//! Everything is made in `<data-dir>.restoring`, or in `restoring` inside an empty directory that is there, and gets its name
-//! last: what has its name is whole. Whose it is, is computed as a member computes it that is started with the same flags, by the same code.
+//! Of an etcd database `from_etcd` makes the page file. Where it is made, and when it gets its name: `staging`. Whose it is, is computed as
+//! a member computes it that is started with the same flags, by the same code.
 
 use super::args::{ArgumentKind, Arguments, Command, Flag};
 use super::progress::Progress;
-use super::status::{check, check_checksum, failed, hash, open_disk};
-use super::{BAD_ARGUMENTS, FAILED, Failure, Outcome, one_word};
+use super::staging::{Places, Staging};
+use super::status::{check, check_checksum, failed, has_checksum, hash, open_disk};
+use super::{BAD_ARGUMENTS, FAILED, Failure, Outcome, from_etcd, one_word};
 use crate::config::{self, Config, LogConfig, LogFormat, LogLevel, LogOutput, Start};
+use crate::etcd::{Database, bolt};
 use crate::logging;
-use crate::member::directory::{PAGE_FILE_NAME, WAL_DIR_NAME};
+use crate::member::directory::PAGE_FILE_NAME;
 use crate::member::first::First;
 use coffer_engine::Micros;
 use coffer_engine::disk::Disk;
@@ -21,14 +23,10 @@ use coffer_engine::snapshot::Image;
 use coffer_engine::store::{Store, StoreOptions};
 use coffer_engine::wal::{HardState, NewBatch, WalOptions};
 use coffer_raftlog::recovery::{self, Recovered, RecoveryOptions};
-use std::fs::{DirBuilder, File};
 use std::hash::{BuildHasher as _, RandomState};
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Component, Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
-/// What is not finished has this name, or ends with it.
-const UNFINISHED: &str = "restoring";
 /// What the clock goes on by whenever it is asked: far, so that nothing waits for the time.
 const CLOCK_STEP_US: Micros = 1_000_000;
 /// What the first entry of a log, which is committed as it is made, leaves.
@@ -124,17 +122,29 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     };
     say("restoring snapshot");
     let mut disk = open_disk()?;
+    let check_whole = |has_checksum| match (arguments.boolean("skip-hash-check"), has_checksum) {
+        (true, _) => Ok(()),
+        (false, true) => check_checksum(file),
+        (false, false) => Err(Failure::new(FAILED, "snapshot missing hash but --skip-hash-check=false")),
+    };
+    if bolt::is_one(file) {
+        check_whole(has_checksum(file)?)?;
+        let database = Database::open(file).map_err(failed)?;
+        let staging = Staging::begin(&places)?;
+        let store = from_etcd::make(disk.as_mut(), &database, page_file(&staging, &owner))?;
+        begin_anew(disk.as_mut(), store, bump)?;
+        begin_log(disk.as_mut(), &staging, &config, owner)?;
+        staging.finish(&places)?;
+        say("restored etcd's snapshot");
+        return Ok(ExitCode::SUCCESS);
+    }
     let image = Image::open(disk.as_mut(), file).map_err(failed)?;
     check_bump(&image, bump)?;
-    if !arguments.boolean("skip-hash-check") {
-        if !image.has_checksum() {
-            return Err(Failure::new(FAILED, "snapshot missing hash but --skip-hash-check=false"));
-        }
-        check_checksum(&image, file)?;
-    }
+    check_whole(image.has_checksum())?;
     check(&image)?;
     let staging = Staging::begin(&places)?;
-    make_page_file(disk.as_mut(), &image, &staging, &owner, bump)?;
+    let store = make_page_file(disk.as_mut(), &image, page_file(&staging, &owner))?;
+    begin_anew(disk.as_mut(), store, bump)?;
     begin_log(disk.as_mut(), &staging, &config, owner)?;
     staging.finish(&places)?;
     say("restored snapshot");
@@ -181,190 +191,41 @@ fn config_of(arguments: &Arguments) -> Result<Config, Failure> {
     }
 }
 
-/// Where the data come to lie, as absolute paths.
-struct Places {
-    data_dir: PathBuf,
-    wal_dir: PathBuf,
-    /// Whether the log lies in the data directory.
-    wal_inside: bool,
+/// The page file to be made.
+fn page_file(staging: &Staging, owner: &First) -> StoreOptions {
+    StoreOptions::new(staging.data_dir.join(PAGE_FILE_NAME), owner.mark())
 }
 
-impl Places {
-    fn of(config: &Config) -> Result<Places, Failure> {
-        let refused = |text: String| Err(Failure::new(FAILED, text));
-        let quoted = |path: &Path| format!("{:?}", path.display().to_string());
-        let data_dir = resolved(&config.data_dir)?;
-        let wal_dir = config.wal_dir.as_deref().map(resolved).transpose()?;
-        if let Some(wal_dir) = &wal_dir {
-            // either is made and named as a whole, which takes that neither is a part of the other
-            if wal_dir.starts_with(&data_dir) {
-                let text = "--wal-dir inside --data-dir: leave it out, the log has a place of its own there";
-                return refused(text.to_owned());
-            }
-            if data_dir.starts_with(wal_dir) {
-                return refused("--data-dir inside --wal-dir: give each a directory of its own".to_owned());
-            }
-        }
-        if !is_free(&data_dir) {
-            return refused(format!("data-dir {} not empty or could not be read", quoted(&config.data_dir)));
-        }
-        match (wal_dir, &config.wal_dir) {
-            (Some(wal_dir), Some(given)) if wal_dir.exists() => {
-                refused(format!("wal-dir {} exists", quoted(given)))
-            }
-            (Some(wal_dir), _) => Ok(Places { data_dir, wal_dir, wal_inside: false }),
-            (None, _) => Ok(Places { wal_dir: data_dir.join(WAL_DIR_NAME), data_dir, wal_inside: true }),
-        }
-    }
-}
-
-/// The one absolute path of a directory that may not be there yet: without slashes at its end, `..` and links.
-fn resolved(path: &Path) -> Result<PathBuf, Failure> {
-    let failed = |error| io_failure("find", path, &error);
-    let absolute: PathBuf = std::path::absolute(path).map_err(failed)?.components().collect();
-    let there = absolute.ancestors().find(|above| above.exists()).unwrap_or(Path::new("/"));
-    let missing = absolute.strip_prefix(there).unwrap_or(Path::new(""));
-    if missing.components().any(|part| part == Component::ParentDir) {
-        return Err(failed(std::io::ErrorKind::NotFound.into()));
-    }
-    let there = there.canonicalize().map_err(failed)?;
-    // joining nothing would put a slash there
-    Ok(there.components().chain(missing.components()).collect())
-}
-
-/// Whether nothing is there, or an empty directory.
-fn is_free(path: &Path) -> bool {
-    match std::fs::read_dir(path) {
-        Ok(mut names) => names.next().is_none(),
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
-    }
-}
-
-fn io_failure(operation: &str, path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(FAILED, format!("{operation} {}: {error}", path.display()))
-}
-
-/// What is in the making; removed unless it gets its name.
-struct Staging {
-    data_dir: PathBuf,
-    wal_dir: PathBuf,
-}
-
-impl Staging {
-    fn begin(places: &Places) -> Result<Staging, Failure> {
-        // what is there may be a file system of its own: nothing can be renamed into its place, only within it
-        let data_dir = if places.data_dir.exists() {
-            places.data_dir.join(UNFINISHED)
-        } else {
-            unfinished(&places.data_dir)
-        };
-        make(&data_dir)?;
-        let mut staging = Staging { wal_dir: data_dir.join(WAL_DIR_NAME), data_dir };
-        if !places.wal_inside {
-            let wal_dir = unfinished(&places.wal_dir);
-            make(&wal_dir)?;
-            staging.wal_dir = wal_dir;
-        }
-        Ok(staging)
-    }
-
-    /// Gives everything its name, the page file before the log: with it alone a member starts as it should, beginning the
-    /// log that it finds missing.
-    fn finish(self, places: &Places) -> Result<(), Failure> {
-        sync(&self.data_dir)?;
-        if places.data_dir.exists() {
-            rename(&self.data_dir.join(PAGE_FILE_NAME), &places.data_dir.join(PAGE_FILE_NAME))?;
-        } else {
-            rename(&self.data_dir, &places.data_dir)?;
-        }
-        if self.wal_dir.exists() {
-            rename(&self.wal_dir, &places.wal_dir)?;
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Staging {
-    fn drop(&mut self) {
-        // What has its name is not here any more.
-        let _ = std::fs::remove_dir_all(&self.data_dir);
-        let _ = std::fs::remove_dir_all(&self.wal_dir);
-    }
-}
-
-fn sync(directory: &Path) -> Result<(), Failure> {
-    let synced = File::open(directory).and_then(|directory| directory.sync_all());
-    synced.map_err(|error| io_failure("sync", directory, &error))
-}
-
-fn rename(from: &Path, to: &Path) -> Result<(), Failure> {
-    std::fs::rename(from, to).map_err(|error| io_failure("name", to, &error))?;
-    sync(parent(to))
-}
-
-fn unfinished(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".");
-    name.push(UNFINISHED);
-    PathBuf::from(name)
-}
-
-/// The directory in which a path's name stands.
-fn parent(path: &Path) -> &Path {
-    path.parent().unwrap_or(path)
-}
-
-/// Makes a directory that must not be there, and those above it, whose names are made durable; its own is not its last.
-fn make(path: &Path) -> Result<(), Failure> {
-    let above = parent(path);
-    let missing = above.ancestors().position(Path::is_dir).unwrap_or(0);
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(above)
-        .map_err(|error| io_failure("make", above, &error))?;
-    above.ancestors().skip(1).take(missing).try_for_each(sync)?;
-    DirBuilder::new().mode(0o700).create(path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => Failure::new(
-            FAILED,
-            format!(
-                "{} exists: another restore is at work, or one was killed; then remove it",
-                path.display()
-            ),
-        ),
-        _ => io_failure("make", path, &error),
-    })
-}
-
-/// Writes the page file, lets its state begin anew, and makes sure that it still has every version that the image has.
-fn make_page_file(
-    disk: &mut dyn Disk,
-    image: &Image,
-    staging: &Staging,
-    owner: &First,
-    bump: Option<i64>,
-) -> Result<(), Failure> {
-    let path = staging.data_dir.join(PAGE_FILE_NAME);
-    let owner = owner.mark();
+/// Writes the page file, and makes sure that it still has every version that the image has.
+fn make_page_file(disk: &mut dyn Disk, image: &Image, pages: StoreOptions) -> Result<Store, Failure> {
     let progress = Progress::begin("restoring");
     let mut tell = |done, total| progress.set(done, total);
-    image.write_page_file(&path, owner, &mut tell).map_err(failed)?;
+    image.write_page_file(&pages.path, pages.owner, &mut tell).map_err(failed)?;
     drop(progress);
-    let (mut store, _) = Store::open(disk, StoreOptions::new(path, owner), 0).map_err(failed)?;
+    let (store, _) = Store::open(disk, pages, 0).map_err(failed)?;
     let wanted = hash(image, image.root()).map_err(failed)?;
+    compare(&store, wanted.hash, wanted.current_revision)?;
+    Ok(store)
+}
+
+/// Whether a store has what it was made of.
+pub(super) fn compare(store: &Store, hash_wanted: u32, revision: i64) -> Result<(), Failure> {
     let pinned = store.reader().pin_published();
     let restored = hash(&pinned, pinned.root()).map_err(failed)?;
-    if restored != wanted {
-        let text = format!(
-            "the restored store has hash {:x} at revision {}, the snapshot {:x} at {}: restore it again, onto another disk",
-            restored.hash, restored.current_revision, wanted.hash, wanted.current_revision
-        );
-        return Err(Failure::new(FAILED, text));
+    if (restored.hash, restored.current_revision) == (hash_wanted, revision) {
+        return Ok(());
     }
-    drop(pinned);
+    let text = format!(
+        "the restored store has hash {:x} at revision {}, the snapshot {hash_wanted:x} at {revision}: restore it again, onto another disk",
+        restored.hash, restored.current_revision
+    );
+    Err(Failure::new(FAILED, text))
+}
+
+/// Lets the state begin anew.
+fn begin_anew(disk: &mut dyn Disk, mut store: Store, bump: Option<i64>) -> Result<(), Failure> {
     let before = store.reader().position().revision;
     let begun = store.begin_anew(bump).map_err(|fault| failed(*fault))?;
-    // looked at before, so that nothing is written for it
     begun.map_err(|refusal| Failure::new(FAILED, format!("--bump-revision: {refusal}")))?;
     if let Some(by) = bump {
         let revision = before + by;
@@ -444,7 +305,7 @@ fn begin_log(disk: &mut dyn Disk, staging: &Staging, config: &Config, owner: Fir
 
 /// Time for state machines that are stepped until they are done: it only has to pass.
 #[derive(Default)]
-struct Clock {
+pub(super) struct Clock {
     now: Micros,
 }
 
@@ -454,7 +315,7 @@ impl Clock {
         self.now
     }
 
-    fn tell(mut self) -> impl FnMut() -> Micros {
+    pub(super) fn tell(mut self) -> impl FnMut() -> Micros {
         move || self.now()
     }
 }

@@ -1,10 +1,11 @@
 //! `coffer snapshot status`: checks an image and tells what it holds.
 
 use super::args::{ArgumentKind, Arguments, Command, Flag};
-use super::part_file::{CHECKSUM_BYTES, go_list};
+use super::part_file::{CHECKSUM_BYTES, SECTOR_BYTES, go_list};
 use super::print::{Form, Status};
 use super::progress::Progress;
 use super::{FAILED, Failure, Outcome, one_word};
+use crate::etcd::{Database, Summary, bolt};
 use aws_lc_rs::digest::{Context, SHA256};
 use coffer_engine::check::check_reached;
 use coffer_engine::disk::{self, Disk, DiskIo};
@@ -52,11 +53,15 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
         return Err(Failure::new(FAILED, format!("stat {file}: {}", in_gos_words(&error))));
     }
     let form = Form::read(arguments.text("write-out"))?;
+    if bolt::is_one(Path::new(file)) {
+        print!("{}", of_etcd(Path::new(file))?.text(form));
+        return Ok(ExitCode::SUCCESS);
+    }
     let mut disk = open_disk()?;
     let image = Image::open(disk.as_mut(), Path::new(file)).map_err(failed)?;
     check(&image)?;
     if image.has_checksum() {
-        check_checksum(&image, Path::new(file))?;
+        check_checksum(Path::new(file))?;
     } else {
         eprintln!("{file} has no SHA-256 at its end: only the checksums in it were checked");
     }
@@ -69,6 +74,19 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     };
     print!("{}", status.text(form));
     Ok(ExitCode::SUCCESS)
+}
+
+/// What `etcdutl snapshot status` tells of an etcd database.
+fn of_etcd(path: &Path) -> Result<Status, Failure> {
+    let database = Database::open(path).map_err(failed)?;
+    let progress = Progress::begin("reading etcd's database");
+    let summary = database.summary(&mut |read| progress.set(read, database.bytes())).map_err(failed)?;
+    drop(progress);
+    if has_checksum(path)? {
+        check_checksum(path)?;
+    }
+    let Summary { hash, revision, keys, bytes, version } = summary;
+    Ok(Status { hash, revision, total_key: keys, total_size: bytes, version })
 }
 
 /// A disk of plain system calls: nothing here is in a hurry.
@@ -106,12 +124,22 @@ pub(super) fn check(image: &Image) -> Result<(), Failure> {
     ))
 }
 
-/// Checks an image against the SHA-256 behind it.
-pub(super) fn check_checksum(image: &Image, path: &Path) -> Result<(), Failure> {
+/// Whether a SHA-256 stands behind a snapshot: whatever is before it ends with a sector.
+pub(super) fn has_checksum(path: &Path) -> Result<bool, Failure> {
+    let length = std::fs::metadata(path).map_err(|error| unreadable(path, &error))?.len();
+    Ok(length % SECTOR_BYTES == CHECKSUM_BYTES as u64)
+}
+
+fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(FAILED, format!("read {}: {error}", path.display()))
+}
+
+/// Checks a snapshot against the SHA-256 behind it.
+pub(super) fn check_checksum(path: &Path) -> Result<(), Failure> {
     let progress = Progress::begin("checking the checksum");
-    let total = image.head().image_bytes();
     let read = || -> std::io::Result<(Vec<u8>, [u8; CHECKSUM_BYTES])> {
         let mut file = File::open(path)?;
+        let total = file.metadata()?.len().saturating_sub(CHECKSUM_BYTES as u64);
         let mut hash = Context::new(&SHA256);
         let mut buf = vec![0; READ_BYTES];
         let mut left = total;
@@ -126,8 +154,7 @@ pub(super) fn check_checksum(image: &Image, path: &Path) -> Result<(), Failure> 
         file.read_exact(&mut sum)?;
         Ok((hash.finish().as_ref().to_vec(), sum))
     };
-    let (computed, stored) =
-        read().map_err(|error| Failure::new(FAILED, format!("read {}: {error}", path.display())))?;
+    let (computed, stored) = read().map_err(|error| unreadable(path, &error))?;
     if computed != stored {
         let text = format!("expected sha256 {}, got {}", go_list(&stored), go_list(&computed));
         return Err(Failure::new(FAILED, text));

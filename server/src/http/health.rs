@@ -1,4 +1,4 @@
-//! `/health`: alarms, damage, then the leader, then a read; the first that is wrong is the answer's reason.
+//! `/health`: alarms, damage, the leader, a log that is being repaired, then a read; the first that is wrong is the answer's reason.
 
 use super::{HttpState, TEXT, error, query, wrong_method};
 use crate::metrics::Count;
@@ -47,6 +47,9 @@ async fn reason(state: &HttpState, excluded: &[&str], serializable: bool) -> Opt
     }
     if !serializable && !state.probe.has_leader() {
         return Some("RAFT NO LEADER".to_owned());
+    }
+    if state.probe.lacks_entries() {
+        return Some("LOG REPAIR".to_owned());
     }
     state.probe.read(serializable).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }

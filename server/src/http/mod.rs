@@ -41,6 +41,9 @@ pub trait Probe: Source + 'static {
     /// What this member last failed to read because it is damaged, in words.
     fn damage(&self) -> Option<String>;
 
+    /// Whether its log has lost entries that it does not have again yet.
+    fn lacks_entries(&self) -> bool;
+
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
 

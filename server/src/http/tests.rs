@@ -15,6 +15,7 @@ struct Stand {
     alarms: Mutex<Vec<AlarmKind>>,
     damage: Mutex<Option<String>>,
     no_leader: Mutex<bool>,
+    lacks_entries: Mutex<bool>,
     learner: Mutex<bool>,
     undecided: Mutex<bool>,
     serializable_error: Mutex<Option<String>>,
@@ -40,6 +41,10 @@ impl Probe for Stand {
 
     fn damage(&self) -> Option<String> {
         self.damage.lock().clone()
+    }
+
+    fn lacks_entries(&self) -> bool {
+        *self.lacks_entries.lock()
     }
 
     fn has_leader(&self) -> bool {
@@ -111,6 +116,9 @@ async fn health_looks_at_alarms_then_the_leader_then_a_read() {
     let healthy = (200, "{\"health\":\"true\",\"reason\":\"\"}".to_owned());
     let sick = |reason: &str| (503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"));
     assert_eq!(get(&server.router, "/health").await, healthy);
+    *server.stand.lacks_entries.lock() = true;
+    assert_eq!(get(&server.router, "/health").await, sick("LOG REPAIR"));
+    *server.stand.lacks_entries.lock() = false;
     *server.stand.linearizable_error.lock() = Some("etcdserver: leader \"x\" changed".to_owned());
     assert_eq!(
         get(&server.router, "/health").await,

@@ -62,6 +62,9 @@ impl Place {
                 format!("'{}' tells all that is damaged; then {restore}", self.check())
             }
             Error::Fault(Fault::Io { source, .. }) => io_step(source)?.to_owned(),
+            Error::Strayed { .. } => {
+                "compare the members (etcdctl endpoint hashkv --cluster), and replace this one (coffer member replace)".to_owned()
+            }
             Error::WrongOwner(_) => {
                 "--data-dir and --wal-dir must name the directories of this member".to_owned()
             }

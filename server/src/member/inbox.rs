@@ -1,30 +1,25 @@
 //! What comes to the peer port: messages are the node's, and the few HTTP requests that members and etcd's tools make there are
 //! answered. What takes time is done by a serving thread.
 
+use super::image;
 use super::threads::Tasks;
 use crate::comparing::{self, Told};
 use crate::config::ETCD_CLUSTER_VERSION;
-use crate::peers::{Body, HttpAnswer, Inbox, Request};
+use crate::peers::{HttpAnswer, Inbox, Request};
+use crate::portions::users;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::maintenance_server::Maintenance as _;
-use crate::rpc::{
-    IMAGE, IMAGE_OFFSET, IMAGE_SUM, MaintenanceService, NO_SUM, PartOfSnapshot, snapshot_stream,
-};
+use crate::rpc::MaintenanceService;
 use crate::serving::Serving;
-use crate::{fetching, http};
+use crate::{fetching, http, portions};
 use bytes::Bytes;
 use coffer_engine::command::Member;
 use coffer_raftlog::node::Node;
-use futures_util::StreamExt as _;
 use serde_json::json;
-use std::pin::pin;
 use std::sync::{Arc, OnceLock, mpsc};
-use tokio::sync::mpsc as later;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
-/// Pieces of an image that wait for whoever fetches it.
-const PIECES_MAX: usize = 4;
 
 /// Hands to the node what other members send.
 pub(super) struct ToNode {
@@ -62,7 +57,8 @@ impl Inbox for ToNode {
     /// What etcd tells on this port to whoever asks for versions, members and hashes; and this member's state.
     fn request(&self, request: &Request) -> HttpAnswer {
         let path = request.target.split('?').next().unwrap_or_default();
-        let known = ["/version", "/members", comparing::TARGET, fetching::TARGET];
+        let known =
+            ["/version", "/members", comparing::TARGET, portions::TARGET, users::TARGET, fetching::TARGET];
         if !known.contains(&path) {
             return HttpAnswer::not_found();
         }
@@ -81,13 +77,17 @@ impl Inbox for ToNode {
                     request.query("revision").and_then(|revision| revision.parse().ok()).unwrap_or(0);
                 self.later(async move |serving| hash(serving, revision).await)
             }
+            portions::TARGET => match portions::Asked::read(request) {
+                Some(asked) => self.later(async move |serving| portions::answer(serving, asked).await),
+                None => HttpAnswer::text("400 Bad Request", TEXT, "revision, from and to are wanted\n"),
+            },
+            users::TARGET => match users::asked(request) {
+                Some(applied) => self.later(async move |serving| users::answer(serving, applied).await),
+                None => HttpAnswer::text("400 Bad Request", TEXT, "applied is wanted\n"),
+            },
             _ => {
-                let part = PartOfSnapshot {
-                    name: request.header(IMAGE).unwrap_or_default().to_owned(),
-                    offset: request.header(IMAGE_OFFSET).and_then(|offset| offset.parse().ok()).unwrap_or(0),
-                    is_summed: request.header(IMAGE_SUM) != Some(NO_SUM),
-                };
-                self.later(async move |serving| image(serving, part).await)
+                let asked = image::Asked::read(request);
+                self.later(async move |serving| image::send(serving, asked).await)
             }
         }
     }
@@ -100,17 +100,16 @@ impl ToNode {
         F: Future<Output = HttpAnswer> + Send + 'static,
     {
         let (done, answered) = mpsc::channel();
-        if let Some(tasks) = self.tasks.get() {
-            tasks.run(|serving| async move {
-                // whoever asked may have gone
-                let _ = done.send(answer(serving).await);
-            });
-        }
-        answered.recv().unwrap_or_else(|_| unavailable("this member starts or stops"))
+        let Some(tasks) = self.tasks.get() else { return unavailable("this member starts") };
+        tasks.run(|serving| async move {
+            // whoever asked may have gone
+            let _ = done.send(answer(serving).await);
+        });
+        answered.recv().unwrap_or_else(|_| unavailable("this member stops"))
     }
 }
 
-fn unavailable(why: &str) -> HttpAnswer {
+pub(crate) fn unavailable(why: &str) -> HttpAnswer {
     HttpAnswer::text("503 Service Unavailable", TEXT, format!("{why}\n"))
 }
 
@@ -129,34 +128,6 @@ async fn hash(serving: Arc<Serving>, revision: i64) -> HttpAnswer {
     }
 }
 
-/// Sends the state as a backup has it.
-async fn image(serving: Arc<Serving>, part: PartOfSnapshot) -> HttpAnswer {
-    let shared = Arc::clone(&serving.shared);
-    let sent = match snapshot_stream(shared, Some(part)).await {
-        Ok(sent) => sent,
-        Err(status) => return unavailable(status.message()),
-    };
-    let headers = format!("{IMAGE}: {}\r\n{IMAGE_OFFSET}: {}\r\n", sent.name, sent.offset);
-    let bytes = sent.bytes;
-    let (put, mut pieces) = later::channel::<Result<Bytes, String>>(PIECES_MAX);
-    tokio::spawn(async move {
-        let mut stream = pin!(sent.stream);
-        while let Some(piece) = stream.next().await {
-            let piece = piece.map(|piece| piece.blob).map_err(|status| status.message().to_owned());
-            if put.send(piece).await.is_err() {
-                return;
-            }
-        }
-    });
-    let pieces = Box::new(std::iter::from_fn(move || pieces.blocking_recv()));
-    HttpAnswer {
-        status: "200 OK",
-        content_type: "application/octet-stream",
-        headers,
-        body: Body::Pieces(bytes, pieces),
-    }
-}
-
 fn members_body(members: &[Member]) -> String {
     let told = members.iter().map(|member| {
         let mut told = json!({ "id": member.id, "peerURLs": member.peer_urls });
@@ -172,4 +143,25 @@ fn members_body(members: &[Member]) -> String {
         told
     });
     format!("{}\n", told.collect::<serde_json::Value>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member::testing::member;
+    use std::time::Duration;
+
+    #[test]
+    fn whoever_asks_before_anybody_serves_is_told_so_at_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let member = member(&directory.path().join("data"), &[]);
+        let early = ToNode { node: member.shared().node.clone(), tasks: OnceLock::new() };
+        let (told, answer) = mpsc::channel();
+        std::thread::spawn(move || {
+            let request = Request::read(b"GET /members/users?applied=0 HTTP/1.1\r\n\r\n");
+            told.send(early.request(&request).status).unwrap();
+        });
+        assert_eq!(answer.recv_timeout(Duration::from_secs(20)), Ok("503 Service Unavailable"));
+        member.stop();
+    }
 }

@@ -7,7 +7,7 @@
 //! the start does with the image: `raftlog/src/adopt.rs`.
 
 use crate::config::{Config, Url};
-use crate::fetching::{self, GENTLY};
+use crate::fetching::{self, Pace};
 use crate::peers::ask;
 use crate::tls::Caller;
 use coffer_engine::disk::{DiskIo, open_disk};
@@ -45,7 +45,7 @@ pub(super) fn join(config: &Config, caller: Option<&Caller>, image: &Path) -> Re
         for other in &others {
             // the state may be large, and whoever was not added has no use for it
             let tried = is_listed(&other.text, caller, &own)
-                .and_then(|()| fetching::fetch(&other.text, caller, image, GENTLY, &|| true))
+                .and_then(|()| fetching::fetch(&other.text, caller, image, Pace::Gently, &|| true))
                 .and_then(|_| identity(image, &own));
             match tried {
                 Ok(identity) => return Ok(identity),

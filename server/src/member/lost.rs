@@ -1,5 +1,6 @@
-//! A member that seems to start for the first time, and whose cluster knows that it has served: it has lost its data. It remembers
-//! neither its vote nor what it acknowledged, so it must not go on under its old id, as with etcd.
+//! A member that seems to start for the first time, and whose cluster knows that it has served: it has lost its data. It takes the
+//! state of another one, as one that joins does (`join`). It remembers neither its vote nor what it acknowledged, and goes by that
+//! (`raftlog/src/debt.rs`).
 
 use super::first::First;
 use crate::peers::ask;
@@ -12,8 +13,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// A list of members is no longer than that.
 const LIST_BYTES_MAX: u64 = 1 << 20;
 
-/// Why this member must not start, if another one knows that it has served before.
-pub(super) fn refusal(first: &First, caller: Option<&Caller>) -> Option<String> {
+/// Where another member is found that knows that this one has served before.
+pub(super) fn known_at(first: &First, caller: Option<&Caller>) -> Option<String> {
     let others = first.members.iter().filter(|member| member.id != first.member_id);
     let urls: Vec<String> = others.flat_map(|member| member.peer_urls.clone()).collect();
     let (told, answers) = mpsc::channel();
@@ -26,15 +27,19 @@ pub(super) fn refusal(first: &First, caller: Option<&Caller>) -> Option<String> 
     drop(told);
     let until = Instant::now() + PATIENCE;
     while let Ok(answer) = answers.recv_timeout(until.saturating_duration_since(Instant::now())) {
-        if let Some(url) = answer {
-            let id = first.member_id;
-            return Some(format!(
-                "member {id:x} has already been bootstrapped, says {url}, and there are no data of it here: put its data directory \
-                 back, or let a new one take its place (coffer member replace {id:x} NAME --peer-urls=URL)"
-            ));
+        if answer.is_some() {
+            return answer;
         }
     }
     None
+}
+
+/// Why it does not start if nobody gives it a state.
+pub(super) fn refusal(id: u64, url: &str, said: &str) -> String {
+    format!(
+        "member {id:x} has already been bootstrapped, says {url}, there are no data of it here, and it got none: {said}; put its data \
+         directory back, or let a new one take its place (coffer member replace {id:x} NAME --peer-urls=URL)"
+    )
 }
 
 /// Whether the member at `url` knows one of this id that has told it where clients find it.

@@ -60,6 +60,10 @@ impl Probe for ThreadProbe {
         self.0.shared.damage().or_else(|| self.0.shared.node.scrub_damage())
     }
 
+    fn lacks_entries(&self) -> bool {
+        self.0.shared.node.status().lacks_entries
+    }
+
     fn has_leader(&self) -> bool {
         self.0.shared.node.status().leader != 0
     }

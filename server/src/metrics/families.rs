@@ -355,7 +355,7 @@ fn page_file(page: &mut Page, now: &Observation) {
         &[],
         pages.pages_read,
     );
-    let help = "Page files replaced with the state of another member because they were damaged or lost.";
+    let help = "Times that this member's files were repaired, with the help of others if it was needed.";
     page.counter("coffer_repairs_total", help, &[], now.repairs);
     page.counter("coffer_scrub_pages_total", "Pages read again and checked.", &[], pages.scrub_pages);
     page.counter(
@@ -382,6 +382,11 @@ fn page_file(page: &mut Page, now: &Observation) {
             "coffer_replayed_entries",
             "Entries of the log applied again at the start.",
             whole(now.replayed.entries),
+        ),
+        (
+            "coffer_log_lacks_entries",
+            "1: the log has lost entries that are not there again yet.",
+            whole(u64::from(now.status.lacks_entries)),
         ),
         ("coffer_replayed_bytes", "Bytes of them.", whole(now.replayed.bytes)),
         (

@@ -58,6 +58,7 @@ rows! {
     HealthFailures Counter "etcd_server_health_failures" [] "Answers of /health that said unhealthy.";
     LearnersPromoted Counter "etcd_server_learner_promote_successes" [] "Learners that clients of this member have promoted.";
     LearnersNotReady Counter "etcd_server_learner_promote_failures" [("Reason", "etcdserver: can only promote a learner member which is in sync with leader")] "Learners that clients of this member have promoted too early.";
+    KeysCompared Counter "coffer_keys_compared_total" [] "Keys that this member, leading, has compared with those of other members.";
     Comparisons Counter "coffer_comparisons_total" [] "Comparisons of this member's data with another member's.";
     ReadFaults Counter "coffer_read_faults_total" [] "Reads that failed because what they had to read is damaged.";
     AuditLinesLost Counter "coffer_audit_lines_lost_total" [] "Lines of the audit log that found no room, or could not be written.";

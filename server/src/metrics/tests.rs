@@ -162,6 +162,7 @@ const ETCD_LATER_NAMES: &[(&str, &str)] = &[
 const OWN_NAMES: &[(&str, &str)] = &[
     ("coffer_audit_lines_lost_total", "counter"),
     ("coffer_comparisons_total", "counter"),
+    ("coffer_keys_compared_total", "counter"),
     ("coffer_read_faults_total", "counter"),
     ("coffer_pages_written_total", "counter"),
     ("coffer_pages_spilled_total", "counter"),
@@ -175,6 +176,7 @@ const OWN_NAMES: &[(&str, &str)] = &[
     ("coffer_page_file_bytes", "gauge"),
     ("coffer_checkpoint_longest_seconds", "gauge"),
     ("coffer_replayed_entries", "gauge"),
+    ("coffer_log_lacks_entries", "gauge"),
     ("coffer_replayed_bytes", "gauge"),
     ("coffer_open_seconds", "gauge"),
     ("coffer_certificate_ends_timestamp_seconds", "gauge"),

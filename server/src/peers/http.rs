@@ -34,7 +34,7 @@ impl Request {
         query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     }
 
-    fn read(bytes: &[u8]) -> Request {
+    pub(crate) fn read(bytes: &[u8]) -> Request {
         let text = String::from_utf8_lossy(bytes);
         let mut lines = text.split("\r\n");
         let mut words = lines.next().unwrap_or_default().split(' ').map(str::to_owned);

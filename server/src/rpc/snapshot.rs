@@ -36,6 +36,9 @@ pub(crate) const IMAGE_OFFSET: &str = "coffer-image-offset";
 /// [`NO_SUM`]: the member has no use for a checksum at the end, which costs more than all the rest.
 pub(crate) const IMAGE_SUM: &str = "coffer-image-sum";
 pub(crate) const NO_SUM: &str = "none";
+/// [`GENTLY`]: the member serves without the image, too, and leaves the sender time for its work.
+pub(crate) const IMAGE_PACE: &str = "coffer-image-pace";
+pub(crate) const GENTLY: &str = "gently";
 
 /// Bytes of the image in one message, as etcd sends them.
 const CHUNK_BYTES: usize = 32 * 1024;

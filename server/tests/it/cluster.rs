@@ -184,7 +184,13 @@ impl Cluster {
 
     /// Starts all that do not run, at the same time.
     pub(crate) fn start_missing(&mut self, flags: &[&str]) {
-        let missing: Vec<usize> = (0..self.members.len()).filter(|member| !self.runs(*member)).collect();
+        self.start_missing_but(usize::MAX, flags);
+    }
+
+    /// The same, without one.
+    pub(crate) fn start_missing_but(&mut self, but: usize, flags: &[&str]) {
+        let missing = (0..self.members.len()).filter(|&member| member != but && !self.runs(member));
+        let missing: Vec<usize> = missing.collect();
         let commands: Vec<Command> = missing.iter().map(|member| self.command(*member, flags)).collect();
         std::thread::scope(|scope| {
             let starting: Vec<_> =
@@ -198,6 +204,21 @@ impl Cluster {
     pub(crate) fn end(&mut self, member: usize, signal: i32) {
         let process = self.members[member].take().expect("it runs");
         assert_eq!(process.end(signal), Some(signal));
+    }
+
+    /// Kills a member, which may have ended by itself a moment ago.
+    pub(crate) fn kill(&mut self, member: usize) {
+        self.members[member].take().expect("it was started").end(SIGKILL);
+    }
+
+    /// Starts those again that have ended by themselves, as whoever looks after services does.
+    pub(crate) fn look_after(&mut self, flags: &[&str]) {
+        for member in &mut self.members {
+            if member.as_mut().is_some_and(Process::has_ended) {
+                *member = None;
+            }
+        }
+        self.start_missing(flags);
     }
 
     /// Room for another member; its peer URL.
@@ -236,6 +257,13 @@ impl Cluster {
 
     pub(crate) fn page_file(&self, member: usize) -> PathBuf {
         self.directories.path().join(format!("{}.coffer/pages", name(member)))
+    }
+
+    /// The files of a member's log.
+    pub(crate) fn log(&self, member: usize) -> Vec<PathBuf> {
+        let directory = self.directories.path().join(format!("{}.coffer/wal", name(member)));
+        let files = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path());
+        files.filter(|file| file.extension().is_some_and(|extension| extension == "wal")).collect()
     }
 
     pub(crate) fn endpoint(&self, member: usize) -> String {

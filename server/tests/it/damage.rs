@@ -5,7 +5,7 @@ use crate::check_cli::told;
 use crate::support::{Client, PATIENCE, bytes, range, run, soon, watch};
 use coffer_server::proto::etcdserverpb as pb;
 use std::fs::File;
-use std::io::{Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -106,20 +106,33 @@ fn assert_data_loss(status: &Status, damaged: &[u64]) {
     assert_names(status.message(), damaged);
 }
 
-pub(crate) fn http(endpoint: &str, path: &str) -> String {
+fn try_http(endpoint: &str, path: &str) -> io::Result<String> {
     let address = endpoint.strip_prefix("http://").unwrap();
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    stream.read_to_string(&mut answer)?;
+    Ok(answer)
+}
+
+pub(crate) fn http(endpoint: &str, path: &str) -> String {
+    try_http(endpoint, path).unwrap()
+}
+
+fn metric_in(metrics: &str, name: &str) -> Option<u64> {
+    let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+    Some(line.parse().unwrap())
 }
 
 pub(crate) fn metric(endpoint: &str, name: &str) -> u64 {
     let metrics = http(endpoint, "/metrics");
-    let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("no {name} in {metrics}")).parse().unwrap()
+    metric_in(&metrics, name).unwrap_or_else(|| panic!("no {name} in {metrics}"))
+}
+
+/// The same of a member that may be about to start again.
+pub(crate) fn metric_if_told(endpoint: &str, name: &str) -> Option<u64> {
+    metric_in(&try_http(endpoint, "/metrics").ok()?, name)
 }
 
 /// Everything that needs the page of [`HURT`]; how many requests that were.

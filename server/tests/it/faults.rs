@@ -9,6 +9,7 @@ mod checker;
 mod clients;
 mod leases;
 mod network;
+mod rot;
 mod watchers;
 
 use crate::binary::{SIGKILL, SIGTERM};
@@ -81,6 +82,8 @@ enum Fault {
     Disowned,
     /// Two members do not reach each other; the third one reaches both.
     CutPair,
+    /// A block of its log or page file is damaged, while it is down or runs.
+    Rot,
 }
 
 const FAULTS: [Fault; 9] = [
@@ -105,6 +108,7 @@ struct Havoc<'a> {
     made: BTreeMap<Fault, u64>,
     /// Images that members took of one another.
     images: usize,
+    rot: rot::Rot,
 }
 
 impl Havoc<'_> {
@@ -144,6 +148,13 @@ impl Havoc<'_> {
                 let (one, other) = (self.ids[victim], self.ids[(victim + 1) % MEMBERS]);
                 self.network.cut([(one, other), (other, one)]);
             }
+            Fault::Rot => {
+                if self.chance.below(2) == 0 {
+                    self.network.refuse(victim, true);
+                    self.cluster.kill(victim);
+                }
+                self.damage(victim);
+            }
         }
     }
 
@@ -174,7 +185,7 @@ impl Havoc<'_> {
     async fn strike(&mut self, fault: Fault) {
         let victim = self.victim().await;
         self.begin(fault, victim);
-        if self.chance.below(4) == 0 {
+        if fault != Fault::Rot && self.chance.below(4) == 0 {
             self.wait(300).await;
             let other = (victim + 1 + self.chance.below(2) as usize) % MEMBERS;
             let kinds = wanted();
@@ -221,7 +232,16 @@ fn ways(ids: &[u64], member: usize, from: bool, to: bool) -> Vec<Way> {
 
 #[test]
 fn what_clients_saw_fits_one_order_whatever_befalls_the_members() {
-    let length = Duration::from_secs(setting("COFFER_FAULT_SECONDS", 30));
+    wreak(wanted(), setting("COFFER_FAULT_SECONDS", 30));
+}
+
+#[test]
+fn what_clients_saw_fits_one_order_whatever_is_damaged() {
+    wreak(vec![Fault::Rot], setting("COFFER_ROT_SECONDS", 15));
+}
+
+fn wreak(kinds: Vec<Fault>, seconds: u64) {
+    let length = Duration::from_secs(seconds);
     let seed = setting("COFFER_FAULT_SEED", RandomState::new().hash_one(0) >> 32);
     println!("faults: COFFER_FAULT_SEED={seed}");
     let (cluster, network) = start(&FLAGS);
@@ -254,13 +274,25 @@ fn what_clients_saw_fits_one_order_whatever_befalls_the_members() {
         let compacting = tokio::spawn(watchers::compact(clients.clone(), Arc::clone(&shared), own_chance()));
 
         let made = BTreeMap::new();
-        let mut havoc = Havoc { cluster, network, ids, clients, chance: own_chance(), made, images: 0 };
+        let mut havoc = Havoc {
+            cluster,
+            network,
+            ids,
+            clients,
+            chance: own_chance(),
+            made,
+            images: 0,
+            rot: rot::Rot::default(),
+        };
         let begun = Instant::now();
-        for fault in wanted().into_iter().cycle() {
+        for fault in kinds.into_iter().cycle() {
             if begun.elapsed() >= length {
                 break;
             }
             havoc.strike(fault).await;
+            if fault == Fault::Rot {
+                havoc.heal().await;
+            }
             if havoc.chance.below(2) == 0 {
                 havoc.recover(Some(fault)).await;
                 havoc.wait(500).await;
@@ -290,6 +322,7 @@ fn what_clients_saw_fits_one_order_whatever_befalls_the_members() {
         let images =
             havoc.images + (0..MEMBERS).map(|each| havoc.cluster.said(each, IMAGE_TAKEN)).sum::<usize>();
         println!("faults: took {:?}; {images} images taken", begun.elapsed());
+        println!("faults: damaged {} times, met {} times", havoc.rot.made, havoc.rot.met);
         println!("faults: {:?}; leases: {held:?}; {compactions} compactions", havoc.made);
         judge(&notes, &watched);
     });

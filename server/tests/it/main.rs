@@ -12,6 +12,7 @@ mod door;
 mod errors;
 mod faults;
 mod formats;
+mod from_etcd;
 mod full;
 mod images;
 mod joining;

@@ -4,6 +4,10 @@ use crate::binary::{SIGKILL, SIGTERM};
 use crate::cluster::{Cluster, POLL, put_in_the_end};
 use crate::damage::metric;
 use crate::support::{Client, put, range, run, soon};
+use crate::users::Manager;
+use coffer_engine::disk::{DiskIo, open_disk};
+use coffer_engine::wal::{LogEntry, NewBatch, Wal, WalOptions, owner_of};
+use coffer_server::proto::authpb;
 use coffer_server::proto::etcdserverpb as pb;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -77,15 +81,114 @@ fn a_page_file_that_does_not_open_is_replaced_at_the_start() {
     });
 }
 
+/// Zeroes the sector of a member's log in which a value begins.
+fn wound_log(cluster: &Cluster, member: usize, value: &str) {
+    let found = cluster.log(member).into_iter().find_map(|path| {
+        let bytes = std::fs::read(&path).unwrap();
+        let at = (0..bytes.len()).find(|&at| bytes[at..].starts_with(value.as_bytes()))?;
+        Some((path, at / 512 * 512))
+    });
+    let (path, at) = found.expect("the log has it");
+    File::options().write(true).open(path).unwrap().write_all_at(&[0; 512], at as u64).unwrap();
+}
+
+/// Waits until a member's log has all again.
+async fn is_whole_again(cluster: &Cluster, member: usize) {
+    soon(async {
+        while metric(&cluster.endpoint(member), "coffer_log_lacks_entries") != 0 {
+            tokio::time::sleep(POLL).await;
+        }
+    })
+    .await;
+}
+
 #[test]
-fn a_member_that_lost_all_its_data_does_not_go_on_as_if_it_remembered() {
-    let mut cluster = Cluster::start(3);
+fn a_damaged_or_lost_log_is_had_back_from_the_others() {
     run(async {
-        let member = (cluster.leader().await + 1) % 3;
-        cluster.end(member, SIGKILL);
-        cluster.lose_data(member);
-        cluster.starts_and_says(member, &[], "has already been bootstrapped");
-        cluster.starts_and_says(member, &[], "coffer member replace");
+        let mut cluster = Cluster::start(3);
+        type Wound = fn(&Cluster, usize);
+        let wounds: [(&str, Wound); 3] = [
+            ("a-zeroed-sector", |cluster, member| wound_log(cluster, member, "a-zeroed-sector-0050")),
+            ("a-lost-header", |cluster, member| {
+                let first = cluster.log(member).into_iter().min().unwrap();
+                File::options().write(true).open(first).unwrap().write_all_at(&[0; 512], 0).unwrap();
+            }),
+            ("a-lost-log", |cluster, member| {
+                cluster.log(member).iter().for_each(|file| std::fs::remove_file(file).unwrap());
+            }),
+        ];
+        for (round, (name, wound)) in wounds.into_iter().enumerate() {
+            let member = (cluster.leader().await + round) % 3;
+            let mut client = cluster.client(member).await;
+            for number in 0..100 {
+                client.put(&format!("{name}-{number:04}"), &format!("{name}-{number:04}")).await;
+            }
+            cluster.end(member, if round == 0 { SIGKILL } else { SIGTERM });
+            wound(&cluster, member);
+            let mut client = cluster.client(cluster.leader().await).await;
+            put_in_the_end(&mut client, name, "while it was away").await;
+            cluster.start_one(member, &[]);
+            cluster.gets(member, name).await;
+            is_whole_again(&cluster, member).await;
+            assert_eq!(metric(&cluster.endpoint(member), "coffer_repairs_total"), 1, "{name}");
+            cluster.compare().await;
+        }
+    });
+}
+
+#[test]
+fn what_one_member_lost_is_not_overlooked_while_the_other_that_has_it_is_away() {
+    run(async {
+        let mut cluster = Cluster::start(3);
+        let leader = cluster.leader().await;
+        let [hurt, late] = [1, 2].map(|next| (leader + next) % 3);
+        cluster.end(late, SIGTERM);
+        let mut client = cluster.client(leader).await;
+        for number in 0..200 {
+            client.put(&format!("key/{number:04}"), &format!("value-{number:04}")).await;
+        }
+        cluster.end(hurt, SIGTERM);
+        cluster.end(leader, SIGTERM);
+        wound_log(&cluster, hurt, "value-0100");
+        cluster.start_missing_but(leader, &[]);
+        let all = || range("key/", "key0");
+        for member in [hurt, late] {
+            let mut client = cluster.client(member).await;
+            assert_eq!(
+                client.kv.range(all()).await.map_err(|status| status.code()).err(),
+                Some(Code::Unavailable)
+            );
+        }
+        assert_eq!(metric(&cluster.endpoint(hurt), "coffer_log_lacks_entries"), 1);
+        cluster.start_one(leader, &[]);
+        cluster.leader().await;
+        let mut client = cluster.client(hurt).await;
+        assert_eq!(client.range(all()).await.count, 200);
+        is_whole_again(&cluster, hurt).await;
+        cluster.compare().await;
+    });
+}
+
+#[test]
+fn a_member_that_lost_all_its_data_is_filled_again_and_does_not_vote_as_if_it_remembered() {
+    run(async {
+        let mut cluster = Cluster::start(3);
+        let leader = cluster.leader().await;
+        let [lost, late] = [1, 2].map(|next| (leader + next) % 3);
+        cluster.client(lost).await.put("k", "v").await;
+        cluster.end(lost, SIGKILL);
+        cluster.lose_data(lost);
+        cluster.end(late, SIGTERM);
+        // two of three run, and one of them knows nothing of what it promised
+        cluster.start_one(lost, &[]);
+        let mut client = cluster.client(lost).await;
+        let refused = client.kv.put(put("k", "w")).await.unwrap_err();
+        assert!(matches!(refused.code(), Code::Unavailable | Code::DeadlineExceeded), "{refused}");
+        cluster.start_one(late, &[]);
+        cluster.leader().await;
+        put_in_the_end(&mut client, "k", "w").await;
+        is_whole_again(&cluster, lost).await;
+        cluster.compare().await;
     });
 }
 
@@ -126,6 +229,114 @@ fn a_member_that_cannot_apply_an_entry_for_damage_starts_again_with_a_whole_page
         })
         .await;
         cluster.leader().await;
+        cluster.compare().await;
+    });
+}
+
+/// Has a member's log say of one change that it was another key's, as a fault of memory could have it.
+fn alter_log(cluster: &Cluster, member: usize, key: &str) {
+    let directory = cluster.log(member)[0].parent().unwrap().to_path_buf();
+    let owner = owner_of(&directory).unwrap().unwrap();
+    let mut disk = open_disk(DiskIo::Sync).unwrap();
+    let mut entries: Vec<LogEntry> = Vec::new();
+    let options = WalOptions::new(directory, owner, 1);
+    let (mut wal, opened) = Wal::open(disk.as_mut(), options, 0, &mut |batch| {
+        entries.extend(batch.entries);
+        Ok(())
+    })
+    .unwrap();
+    let place = |data: &[u8]| data.windows(key.len()).position(|window| window == key.as_bytes());
+    let first = entries.iter().position(|entry| place(&entry.data).is_some()).unwrap();
+    let mut altered = entries.split_off(first);
+    let mut data = altered[0].data.to_vec();
+    let at = place(&data).unwrap();
+    data[at] ^= 1;
+    altered[0].data = data.into();
+    wal.append(NewBatch { hard_state: opened.hard_state, entries: altered });
+    wal.close();
+    let mut completions = Vec::new();
+    while !wal.closed() {
+        wal.step(disk.as_mut(), 0).unwrap();
+        disk.wait(Some(1_000));
+        disk.poll(&mut completions);
+        completions.drain(..).for_each(|completion| assert!(wal.complete(completion, 0).is_none()));
+    }
+}
+
+/// One member's log has another change than it had, right checksums and all; it is found as soon as it is touched again, or when its
+/// turn comes.
+fn is_found_to_differ(touched: bool) {
+    run(async {
+        let mut cluster = Cluster::start(3);
+        let leader = cluster.leader().await;
+        let member = (leader + 1) % 3;
+        let mut client = cluster.client(leader).await;
+        client.put("once-altered", "1").await;
+        cluster.gets(member, "once-altered").await;
+        cluster.end(member, SIGKILL);
+        alter_log(&cluster, member, "once-altered");
+        cluster.start_one(member, &[]);
+        if touched {
+            // its version is another one there
+            client.put("once-altered", "2").await;
+        }
+        cluster.hears(member, "up to revision");
+        cluster.hears(member, TOOK);
+        cluster.gets(member, "once-altered").await;
+        cluster.leader().await;
+        cluster.compare().await;
+    });
+}
+
+#[test]
+fn a_member_whose_data_are_not_those_of_the_others_is_found_and_takes_theirs() {
+    is_found_to_differ(true);
+}
+
+#[test]
+fn so_is_one_whose_data_nobody_touches() {
+    is_found_to_differ(false);
+}
+
+#[test]
+fn so_is_one_that_knows_another_user() {
+    run(async {
+        let mut cluster = Cluster::start(3);
+        let leader = cluster.leader().await;
+        let member = (leader + 1) % 3;
+        let name = "once-altered";
+        let add = || pb::AuthUserAddRequest {
+            name: name.to_owned(),
+            options: Some(authpb::UserAddOptions { no_password: true }),
+            ..pb::AuthUserAddRequest::default()
+        };
+        Manager::new(&cluster.client(leader).await).auth.user_add(add()).await.unwrap();
+        cluster.client(member).await.put("k", "v").await;
+        cluster.end(member, SIGKILL);
+        alter_log(&cluster, member, name);
+        cluster.start_one(member, &[]);
+        cluster.hears(member, TOOK);
+        cluster.gets(member, "k").await;
+        let users = pb::AuthUserListRequest::default();
+        let mut there = Manager::new(&cluster.client(member).await);
+        assert_eq!(there.auth.user_list(users).await.unwrap().into_inner().users, [name]);
+    });
+}
+
+#[test]
+fn data_that_differed_are_not_served_while_nobody_gives_others() {
+    run(async {
+        let mut cluster = Cluster::start(3);
+        let mut client = cluster.client(cluster.leader().await).await;
+        client.put("k", "v").await;
+        (0..3).for_each(|member| cluster.end(member, SIGTERM));
+        // as it stands when the member has stopped for that
+        std::fs::write(cluster.page_file(0).with_file_name("strayed"), "its data differ").unwrap();
+        cluster.starts_and_says(0, &[], "no other member gave its state");
+        cluster.start_missing_but(0, &[]);
+        cluster.start_one(0, &[]);
+        cluster.gets(0, "k").await;
+        assert_eq!(metric(&cluster.endpoint(0), "coffer_repairs_total"), 1);
         cluster.compare().await;
     });
 }

@@ -3,6 +3,7 @@
 
 use crate::binary::{Process, SIGTERM, refused_start};
 use crate::check_cli::told;
+use crate::damage::metric;
 use crate::support::{Client, run, soon};
 use coffer_server::proto::etcdserverpb as pb;
 use std::fs;
@@ -111,9 +112,13 @@ const CASES: &[Case] = &[
     ),
     (
         "a batch of the log is damaged",
-        |data, _| overwrite(data.join(FIRST_SEGMENT), 4096 + 200),
+        |data, _| {
+            let log = fs::read(data.join(FIRST_SEGMENT)).unwrap();
+            let last = log.windows(7).position(|window| window == b"the log").unwrap();
+            overwrite(data.join(FIRST_SEGMENT), last as u64);
+        },
         &[],
-        &[FIRST_SEGMENT, "offset 4096", "'coffer check default.coffer'", "coffer snapshot restore"],
+        &[FIRST_SEGMENT, "offset ", "'coffer check default.coffer'", "coffer snapshot restore"],
     ),
     (
         "the log's beginning is gone",
@@ -174,6 +179,18 @@ fn a_refused_start_names_what_is_wrong_where_and_what_to_do_next() {
         }
         assert_plain(reason);
     }
+}
+
+#[test]
+fn a_log_that_is_damaged_where_the_page_file_has_all_is_mended() {
+    let own = filled(&[]);
+    overwrite(own.path().join(DATA).join(FIRST_SEGMENT), 4096 + 200);
+    let process = Process::start(own.path(), &[]);
+    assert_eq!(metric(&process.endpoint, "coffer_repairs_total"), 1);
+    run(async {
+        let mut client = Client::connect(&process.endpoint).await;
+        assert_eq!(client.get("in").await.as_deref(), Some("the log"));
+    });
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! A depth-first search after Wing and Gong: of the operations that may come next one is taken; if that leads nowhere, another one
 //! is. After Lowe it remembers what it has been at: the same operations done, the same value there.
 
+use super::clients::Chance;
 use std::collections::{BTreeMap, HashSet};
 
 /// What a key holds: the number of the put that wrote it, each of which there is only once.
@@ -221,4 +222,51 @@ fn many_removals_that_were_never_answered_are_soon_judged() {
 #[test]
 fn a_value_that_was_never_written_is_found() {
     judge(&[put((0, 1), 1), get((2, 3), Some(7))]).unwrap_err();
+}
+
+/// Tries every order: slow, and plain enough to be right.
+fn any_order_fits(ops: &[Op], held: Held) -> bool {
+    if ops.iter().all(|op| op.end == NEVER) {
+        return true;
+    }
+    let soonest = ops.iter().map(|op| op.end).min().unwrap_or(NEVER);
+    (0..ops.len()).any(|at| {
+        let op = ops[at];
+        let rest = [&ops[..at], &ops[at + 1..]].concat();
+        let may_be_next = op.begin < soonest && op.finds.is_none_or(|found| found == held);
+        may_be_next && any_order_fits(&rest, op.leaves.unwrap_or(held))
+    })
+}
+
+#[test]
+fn short_histories_are_judged_as_by_trying_every_order() {
+    const HISTORIES: u32 = 20_000;
+    let (mut chance, mut accepted) = (Chance(17), 0);
+    for _ in 0..HISTORIES {
+        let count = 2 + chance.below(6);
+        // each takes effect at some moment between its two ends, and now and then it finds what was not there
+        let mut ops: Vec<(u64, Op)> = Vec::new();
+        for number in 0..count {
+            let begin = chance.below(40) * 64 + number;
+            let end = begin + chance.below(20) * 64 + 32 + number;
+            let leaves =
+                [None, None, Some(None), Some(Some(number)), Some(Some(number))][chance.below(5) as usize];
+            let at = begin + chance.below(end - begin);
+            let is_answered = leaves.is_none() || chance.below(5) > 0;
+            ops.push((at, op((begin, if is_answered { end } else { NEVER }), None, leaves)));
+        }
+        ops.sort_by_key(|(at, _)| *at);
+        let mut held = None;
+        for (_, op) in &mut ops {
+            if op.end != NEVER && (op.leaves.is_none() || chance.below(3) == 0) {
+                op.finds = Some(if chance.below(8) == 0 { Some(chance.below(count)) } else { held });
+            }
+            held = op.leaves.unwrap_or(held);
+        }
+        let ops: Vec<Op> = ops.into_iter().map(|(_, op)| op).collect();
+        let fits = any_order_fits(&ops, None);
+        assert_eq!(judge(&ops).is_ok(), fits, "{ops:?}");
+        accepted += u32::from(fits);
+    }
+    assert!((HISTORIES / 10..HISTORIES - HISTORIES / 10).contains(&accepted), "{accepted} of them fit");
 }
