@@ -2,6 +2,7 @@
 # Builds the programs coffer is measured against, from their published Go modules, outside the tree.
 #
 #   scripts/peers.sh etcd     etcd, etcdctl, etcdutl
+#   scripts/peers.sh old      etcd-3.4 and etcd-3.5, whose data directories coffer imports
 #   scripts/peers.sh kube     kube-apiserver, kube-controller-manager, kubectl
 #   scripts/peers.sh probe    the gRPC client in scripts/session/probe
 #   scripts/peers.sh suite    etcd's own tests; their tree stands beside the binaries
@@ -15,6 +16,9 @@
 set -euo pipefail
 
 ETCD_VERSION=3.7.3
+# 3.4 has no version that Go knows: this is the commit of 3.4.3
+ETCD_3_4=0.0.0-20191023171146-3cf2f69b5738
+ETCD_3_5=3.5.0
 KUBE_VERSION=1.37.2
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -43,6 +47,17 @@ build_etcd() {
     build_go "$work/bin/etcd" go.etcd.io/etcd/server/v3
     build_go "$work/bin/etcdctl" go.etcd.io/etcd/etcdctl/v3
     build_go "$work/bin/etcdutl" go.etcd.io/etcd/etcdutl/v3
+}
+
+build_old() {
+    local work=$1 each name module version
+    for each in "3.4 go.etcd.io/etcd $ETCD_3_4" "3.5 go.etcd.io/etcd/server/v3 $ETCD_3_5"; do
+        read -r name module version <<<"$each"
+        mkdir "$work/$name"
+        cd "$work/$name"
+        printf 'module coffer.peers/old\ngo 1.16\nrequire %s v%s\n' "$module" "$version" >go.mod
+        build_go "$work/bin/etcd-$name" "$module"
+    done
 }
 
 # k8s.io/kubernetes takes its libraries from its own tree; as a dependency it needs each one pointed at its release.
@@ -125,10 +140,11 @@ probe_version() {
 
 case ${1:-} in
     etcd) version=$ETCD_VERSION ;;
+    old) version=3.4.3-$ETCD_3_5 ;;
     kube) version=$KUBE_VERSION ;;
     probe) version=$(probe_version) ;;
     suite) version=$ETCD_VERSION-$(cat "$here/peers.sh" "$here/session/suite/coffer.go" | sha256sum | cut -c1-16) ;;
-    *) die "usage: scripts/peers.sh etcd|kube|probe|suite" ;;
+    *) die "usage: scripts/peers.sh etcd|old|kube|probe|suite" ;;
 esac
 name=$1
 target=$peers/$name-$version

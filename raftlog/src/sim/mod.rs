@@ -17,7 +17,8 @@
 //! | [`workload`] | a whole run from a seed, with its report |
 //! | [`runs`] | many of them; what is left of one that failed |
 //! | [`fuzz`] | one from any bytes |
-//! | `clients` | what is asked, what was told, and whether the history agrees with that |
+//! | `clients` | what is asked, and what was told |
+//! | [`judge`] | whether the history agrees with that |
 //! | `holders` | whoever counts on a lease |
 //! | `watchers` | whoever wants every event once and in order |
 //! | `changes` | members that come and go, and those that need an image |
@@ -40,6 +41,7 @@ pub mod fuzz;
 pub mod history;
 mod holders;
 mod images;
+pub mod judge;
 pub mod network;
 pub mod runs;
 mod story;

@@ -5,13 +5,14 @@ use super::changes::{self, Changes};
 use super::clients::{Clients, Habits};
 use super::cluster::{Cluster, ClusterOptions, PageWork};
 use super::faults::{FaultOptions, Faults};
+use super::judge::{Asked, judge};
 use super::tally::{Did, Tally};
 use super::watchers::{Seen, Watchers};
 use crate::driver::mix;
 use crate::error::Error;
 use coffer_engine::Micros;
 use coffer_engine::disk::sim::rng::Rng;
-use coffer_engine::mvcc::KeyRange;
+use coffer_engine::mvcc::{Event, KeyRange};
 use std::fmt;
 
 /// How long members may take, once all is mended, to agree on everything.
@@ -245,6 +246,16 @@ pub fn tell(options: &WorkloadOptions) -> (Result<Report, String>, u64, Vec<Stri
     (outcome, run.cluster.moves(), run.cluster.take_story())
 }
 
+/// Runs it, and gives all requests and all changes, for another judge.
+///
+/// # Errors
+/// What went wrong.
+pub fn record(options: &WorkloadOptions) -> Result<(Vec<Asked>, Vec<Event>), String> {
+    let mut run = Run::new(options)?;
+    run.go()?;
+    Ok((run.clients.asked().to_vec(), run.cluster.history().since(2).to_vec()))
+}
+
 struct Run {
     options: WorkloadOptions,
     cluster: Cluster,
@@ -399,7 +410,7 @@ impl Run {
     /// is not compacted, and the same state, and every watcher saw that history.
     fn hold_against(&mut self) -> Result<(), String> {
         let history = self.cluster.history();
-        self.clients.hold_against(history.since(2))?;
+        judge(self.clients.asked(), history.since(2))?;
         let all = Seen::before(history, history.last() + 1)?;
         self.watchers.hold_against(all)?;
         for &id in self.changes.members() {

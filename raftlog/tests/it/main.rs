@@ -4,6 +4,7 @@ mod adopt;
 mod changes;
 mod damage;
 mod driver;
+mod judges;
 mod leaders;
 mod lease;
 mod members;
