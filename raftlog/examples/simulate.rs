@@ -3,8 +3,8 @@
 //! ```text
 //! cargo run --profile ci -p coffer-raftlog --example simulate -- [SECONDS [KIND [THREADS]]]
 //! ```
-//! KIND: `members` (default), `clients` (many of them, who have much done at once), `crashes` (one member that crashes all the
-//! time), or `all` in turn. A run that fails is cut down to the moves that matter, and told.
+//! KIND: `members` (default), `clients` (many of them, who have much done at once), `crowds` (thousands),
+//! `crashes` (one member that crashes all the time), or `all` in turn. A run that fails is cut down to the moves that matter, and told.
 
 #![allow(clippy::print_stdout, clippy::disallowed_methods, reason = "a program that tells how long it ran")]
 
@@ -25,13 +25,13 @@ fn main() -> ExitCode {
     let number = |at: usize, otherwise| args.get(at).map_or(Ok(otherwise), |text| text.parse());
     let kind = args.get(1).map_or("members", String::as_str);
     let (Ok(seconds), Ok(threads), true) =
-        (number(0, 60), number(2, 2), ["members", "clients", "crashes", "all"].contains(&kind))
+        (number(0, 60), number(2, 2), ["members", "clients", "crowds", "crashes", "all"].contains(&kind))
     else {
-        println!("usage: simulate [SECONDS [members|clients|crashes|all [THREADS]]]");
+        println!("usage: simulate [SECONDS [members|clients|crowds|crashes|all [THREADS]]]");
         return ExitCode::FAILURE;
     };
     let kind_of = |seed: u64| match kind {
-        "all" => ["members", "clients", "crashes"][(seed % 3) as usize],
+        "all" => ["members", "clients", "crowds", "crashes"][(seed % 4) as usize],
         kind => kind,
     };
     let begun = Instant::now();

@@ -48,10 +48,11 @@ pub struct WorkloadOptions {
 }
 
 impl WorkloadOptions {
-    /// `clients` and `crashes` name the other kinds than several members.
+    /// `clients`, `crowds` and `crashes` name the other kinds than several members.
     pub fn of_kind(kind: &str, seed: u64) -> WorkloadOptions {
         match kind {
             "clients" => WorkloadOptions::many_clients(seed),
+            "crowds" => WorkloadOptions::crowds(seed),
             "crashes" => WorkloadOptions::one_member(seed),
             _ => WorkloadOptions::several_members(seed),
         }
@@ -104,6 +105,24 @@ impl WorkloadOptions {
             clients: 500,
             request_every_us: (0, 1_600),
             requests_at_once: (1, 64),
+            ..options
+        }
+    }
+
+    /// The same with thousands of them: full batches, and the most commands for each second of the machine.
+    pub fn crowds(seed: u64) -> WorkloadOptions {
+        let options = WorkloadOptions::many_clients(seed);
+        WorkloadOptions {
+            cluster: ClusterOptions {
+                snapshot_entries: Some(4_000),
+                dirty_bytes: 8 << 20,
+                ..options.cluster
+            },
+            acknowledged: 30_000,
+            least_faults: 3,
+            clients: 2_000,
+            request_every_us: (0, 12_000),
+            requests_at_once: (200, 1_000),
             ..options
         }
     }
