@@ -240,6 +240,8 @@ fn a_renewal_that_waits_for_the_page_file_goes_before_the_end_of_its_lease() {
     // their write is out; those of their pages will take long
     disk.set_latency(6_000_000, 6_000_000);
     rig.run(|rig| puts.iter().all(|&put| rig.answers[put].is_some())).unwrap();
+    // longer than the lease has left
+    rig.live_until(disk.now() + 3_000_000);
     assert_eq!(rig.core.room(), 0, "it takes requests up");
     disk.set_latency(50, 100);
     renew_asleep(&mut rig);
