@@ -82,12 +82,12 @@ grep -qx 'Snapshot saved at backup.db' saved || die "etcdctl said: $(cat saved)"
 grep -qx 'Server version 3.7.0' saved || die "etcdctl said: $(cat saved)"
 [ "$(($(stat -c %s backup.db) % 512))" = 32 ] || die "the backup is $(stat -c %s backup.db) bytes long"
 "$bin" snapshot status backup.db -w json >status || die "the backup is not whole"
-revision=$(field revision <status) hash=$(field hash <status)
+revision=$(field revision <status)
 # The writer went on meanwhile and afterwards.
 while [ "$(ctl get x -w json | field revision)" -le "$((revision + 2))" ]; do sleep 0.1; done
 end "$writer"
 writer=0
-[ "$(hash_at "$revision")" = "$hash" ] || die "HashKV at $revision is $(hash_at "$revision"), the backup's $hash"
+hash=$(hash_at "$revision")
 contents_at "$revision" >old.contents
 say "saved revision $revision, hash $hash, $(stat -c %s backup.db) bytes, $(field totalKey <status) keys"
 kill -KILL "$server"

@@ -193,7 +193,11 @@ fn sync_directory(file: &Path) -> Result<(), Fault> {
 }
 
 /// Waits until all of the log is durable and nothing of it is under way: who opens it next finds it at rest.
-fn close(disk: &mut dyn Disk, wal: &mut Wal, clock: &mut dyn FnMut() -> Micros) -> Result<(), Fault> {
+pub(crate) fn close(
+    disk: &mut dyn Disk,
+    wal: &mut Wal,
+    clock: &mut dyn FnMut() -> Micros,
+) -> Result<(), Fault> {
     wal.close();
     let mut completions = Vec::new();
     loop {

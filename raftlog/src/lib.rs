@@ -31,6 +31,7 @@
 //! | [`adopt`] | an image of another member in place of the page file, for one that lacks too much of the log |
 //! | `board` | what a member says of itself in numbers (`figures`), read without a lock |
 //! | [`unbegun`] | what a first start left that ended too early |
+//! | [`offline`] | page file and log of a member that does not run: read, begun, made a cluster of one |
 //! | `warm` | the page file into the system's cache after a start |
 //! | `sim` (feature) | many members in one thread from one seed |
 //! | [`error`] | why a member did not start or could not go on |
@@ -53,6 +54,7 @@ mod mending;
 pub mod meter;
 pub mod node;
 mod notices;
+pub mod offline;
 mod options;
 mod promises;
 pub mod proposal;

@@ -223,6 +223,10 @@ pub struct Config {
     pub snapshot_catchup_entries: u64,
     /// Whether a first start joins a cluster that runs (`--initial-cluster-state=existing`).
     pub joins: bool,
+    /// Whether this member goes on as the only one.
+    pub force_new_cluster: bool,
+    /// By how much its revision rises then.
+    pub force_new_cluster_bump: Option<i64>,
     /// Time between two comparisons of the members' data; zero: none.
     pub corrupt_check_time: Duration,
     /// The same, with the feature gate CompactHashCheck.

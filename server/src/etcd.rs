@@ -6,20 +6,38 @@
 //! | `meta` | among others how far history is compacted |
 //! | `lease` | leases by id |
 //! | `auth`, `authUsers`, `authRoles` | whether users count, users, roles |
+//! | `members`, `members_removed`, `alarm` | the cluster |
 //!
-//! Members and alarms are not read: what is restored is a new cluster's.
+//! | room | what it does |
+//! |---|---|
+//! | [`bolt`], [`building`] | the pages of a database: read, written |
+//! | [`sorting`] | its versions by key |
+//! | [`image`] | coffer's store as a database |
+//! | [`wal`], [`requests`] | the log, and what its entries ask for |
+//! | [`members`] | who is in the cluster |
+//! | [`directory`] | all files of a member together |
 
 pub(crate) mod bolt;
-#[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod building;
+pub(crate) mod directory;
+pub(crate) mod image;
+pub(crate) mod members;
+pub(crate) mod requests;
+pub(crate) mod sorting;
+pub(crate) mod wal;
 
-use crate::proto::{authpb, mvccpb};
+use crate::proto::{authpb, etcdserverpb as pb, mvccpb};
+use crate::rpc::wire;
 use bolt::{Bolt, Bucket, Cursor, Item};
-use coffer_engine::auth::{Auth, Kind, Role, User};
+use bytes::Bytes;
+use coffer_engine::auth::{Auth, Role, User};
+use coffer_engine::command::AlarmMember;
 use coffer_engine::error::Fault;
 use coffer_engine::mvcc::{KeyValue, Revision};
 use coffer_engine::types::Version;
+use members::Members;
 use prost::Message;
+use sorting::Place;
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
@@ -58,7 +76,14 @@ impl Database {
     /// # Errors
     /// The fault met.
     pub(crate) fn open(path: &Path) -> Result<Database, Fault> {
-        Ok(Database { bolt: Bolt::open(path)? })
+        let database = Database { bolt: Bolt::open(path)? };
+        for name in ["key", "meta", "lease"] {
+            database
+                .bolt
+                .bucket(name.as_bytes())?
+                .ok_or_else(|| database.damaged(&format!("it has no bucket {name:?}")))?;
+        }
+        Ok(database)
     }
 
     /// The same of bytes in memory.
@@ -86,6 +111,72 @@ impl Database {
             }
         }
         Ok(None)
+    }
+
+    /// 0 where there is none.
+    fn number(&self, bucket: &str, key: &str) -> Result<u64, Fault> {
+        let Some(item) = self.get(bucket, key)? else { return Ok(0) };
+        let number = (*item.value).try_into().ok().map(u64::from_be_bytes);
+        number.filter(|number| *number < wal::NUMBER_MAX).ok_or_else(|| self.odd(&item, "a number"))
+    }
+
+    /// Rises with each change of the file.
+    pub(crate) fn transaction(&self) -> u64 {
+        self.bolt.tx
+    }
+
+    /// Term and index of the last entry that was applied; 3.4 has 0 for the term.
+    pub(crate) fn applied(&self) -> Result<(u64, u64), Fault> {
+        Ok((self.number("meta", "term")?, self.number("meta", "consistent_index")?))
+    }
+
+    /// Whether it is of 3.6 or later.
+    pub(crate) fn names_its_version(&self) -> Result<bool, Fault> {
+        Ok(self.get("meta", "storageVersion")?.is_some())
+    }
+
+    /// The current revision.
+    pub(crate) fn revision(&self) -> Result<i64, Fault> {
+        let (mut items, mut newest) = (self.walk("key")?.near(vec![u8::MAX]), self.compacted()?.max(1));
+        while let Some(item) = items.next()? {
+            newest = newest.max(revision(&item.key).ok_or_else(|| self.odd(&item, "a revision"))?.0.main);
+        }
+        Ok(newest)
+    }
+
+    /// The members that it names.
+    pub(crate) fn members(&self) -> Result<Members, Fault> {
+        let (mut all, mut items) = (Members::default(), self.walk("members")?);
+        while let Some(item) = items.next()? {
+            let member = serde_json::from_slice(&item.value).ok().as_ref().and_then(members::of_json);
+            let member = member
+                .filter(|member| item.key == format!("{:x}", member.id))
+                .ok_or_else(|| self.odd(&item, "a member"))?;
+            all.there.insert(member.id, member);
+        }
+        let mut items = self.walk("members_removed")?;
+        while let Some(item) = items.next()? {
+            all.removed.extend(u64::from_str_radix(&self.text(&item, &item.key)?, 16));
+        }
+        Ok(all)
+    }
+
+    /// The alarms that are up.
+    pub(crate) fn alarms(&self) -> Result<Vec<AlarmMember>, Fault> {
+        let (mut all, mut items) = (Vec::new(), self.walk("alarm")?);
+        while let Some(item) = items.next()? {
+            let pb::AlarmMember { member_id, alarm } =
+                Message::decode(&item.key[..]).map_err(|_| self.odd(&item, "an alarm"))?;
+            let known = wire::alarm(pb::AlarmRequest { action: 0, member_id, alarm });
+            all.extend(known.map(|known| AlarmMember { member_id, alarm: known.alarm }));
+        }
+        Ok(all)
+    }
+
+    /// What it holds cannot be.
+    pub(crate) fn damaged(&self, odd: &str) -> Fault {
+        let reason = format!("the database is damaged, or none that etcd has left: {odd}");
+        Fault::Unusable { path: self.bolt.path.clone(), reason }
     }
 
     /// Below what revision history is hidden, -1 if nothing is.
@@ -122,18 +213,13 @@ impl Database {
     /// The fault met.
     pub(crate) fn auth(&self) -> Result<Auth, Fault> {
         let enabled = self.get("auth", "authEnabled")?.is_some_and(|item| *item.value == [1]);
-        let revision = match self.get("auth", "authRevision")? {
-            Some(item) => {
-                let bytes = (*item.value).try_into().map_err(|_| self.odd(&item, "a number"))?;
-                u64::from_be_bytes(bytes)
-            }
-            None => 1,
-        };
+        let revision = self.number("auth", "authRevision")?;
         let mut users = BTreeMap::new();
         let mut items = self.walk("authUsers")?;
         while let Some(item) = items.next()? {
             let user: authpb::User = self.message(&item, "a user")?;
-            let password = Some(self.text(&item, &user.password)?).filter(|password| !password.is_empty());
+            let password = Some(self.text(&item, &user.password)?)
+                .filter(|_| !user.options.is_some_and(|options| options.no_password));
             let roles = user.roles.into_iter().collect();
             users.insert(self.text(&item, &user.name)?, User { password, roles });
         }
@@ -142,11 +228,7 @@ impl Database {
         while let Some(item) = items.next()? {
             let role: authpb::Role = self.message(&item, "a role")?;
             let allowed = role.key_permission.into_iter().map(|allowed| {
-                let kind = match allowed.perm_type() {
-                    authpb::permission::Type::Read => Kind::Read,
-                    authpb::permission::Type::Write => Kind::Write,
-                    authpb::permission::Type::Readwrite => Kind::ReadWrite,
-                };
+                let kind = wire::permission_kind(&allowed);
                 ((allowed.key, allowed.range_end), kind)
             });
             let allowed: Role = allowed.collect();
@@ -155,12 +237,26 @@ impl Database {
         Ok(Auth::new(enabled, revision.max(1), users, roles))
     }
 
-    /// All versions there are, by revision.
+    /// All versions behind one, by revision.
     ///
     /// # Errors
     /// The fault met.
-    pub(crate) fn versions(&self) -> Result<Versions<'_>, Fault> {
-        Ok(Versions { database: self, items: self.walk("key")? })
+    pub(crate) fn versions_behind(&self, behind: Revision) -> Result<Versions<'_>, Fault> {
+        Ok(Versions {
+            last: None,
+            database: self,
+            items: self.walk("key")?.near(image::key_of(behind, false)),
+            behind,
+        })
+    }
+
+    /// Reads a version again.
+    pub(crate) fn version_at(&self, place: &Place) -> Result<Version, Fault> {
+        let mut bytes = vec![0; place.bytes as usize];
+        self.bolt.read_at(&mut bytes, place.offset)?;
+        let found = version(place.revision, place.tombstone, bytes.into())
+            .filter(|found| *found.kv.key == *place.key);
+        found.ok_or_else(|| self.damaged("it changes while it is read"))
     }
 
     /// What `etcdutl snapshot status` tells of it.
@@ -235,6 +331,8 @@ fn revision(bytes: &[u8]) -> Option<(Revision, bool)> {
 pub(crate) struct Versions<'a> {
     database: &'a Database,
     items: Cursor<'a>,
+    behind: Revision,
+    last: Option<Revision>,
 }
 
 impl Versions<'_> {
@@ -242,19 +340,29 @@ impl Versions<'_> {
     ///
     /// # Errors
     /// The fault met.
-    pub(crate) fn next(&mut self) -> Result<Option<Version>, Fault> {
+    pub(crate) fn next(&mut self) -> Result<Option<(Version, Place)>, Fault> {
         while let Some(item) = self.items.next()? {
-            let (revision, tombstone) =
-                revision(&item.key).ok_or_else(|| self.database.odd(&item, "a revision"))?;
-            let kv: mvccpb::KeyValue = self.database.message(&item, "a key with its value")?;
-            if kv.key.is_empty() {
-                // a restore that raises the revision leaves one without a key there
+            let odd = |expected| self.database.odd(&item, expected);
+            let (revision, tombstone) = revision(&item.key).ok_or_else(|| odd("a revision"))?;
+            // a restore that raises the revision leaves an empty one there
+            if item.value.is_empty() || revision <= self.behind {
                 continue;
             }
-            let mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
-            let kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
-            return Ok(Some(Version { revision, kv: Arc::new(kv), tombstone }));
+            if self.last.replace(revision).is_some_and(|last| last >= revision) {
+                return Err(odd("revisions that rise"));
+            }
+            let version = version(revision, tombstone, item.value.clone())
+                .ok_or_else(|| odd("a key with its value"))?;
+            let (key, bytes) = (version.kv.key[..].into(), item.value.len() as u32);
+            return Ok(Some((version, Place { key, revision, tombstone, offset: item.offset, bytes })));
         }
         Ok(None)
     }
+}
+
+fn version(revision: Revision, tombstone: bool, bytes: Bytes) -> Option<Version> {
+    let mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease } =
+        Message::decode(bytes).ok()?;
+    let kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
+    (!kv.key.is_empty()).then(|| Version { revision, kv: Arc::new(kv), tombstone })
 }

@@ -7,8 +7,9 @@
 //!
 //! The first words of etcd's own checks are kept: what `rpc::check` refuses goes no further, as on the wire.
 
-use crate::etcd::Database;
 use crate::etcd::building::build;
+use crate::etcd::members::Members;
+use crate::etcd::{Database, requests, wal};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::{authpb, mvccpb};
@@ -82,15 +83,18 @@ fn take_in(input: &[u8]) -> Result<u64, String> {
     let boxed = |fault: Box<Fault>| fault.to_string();
     let database = Database::of_bytes(input.to_vec()).map_err(text)?;
     database.summary(&mut |_| {}).map_err(text)?;
+    let _ = (database.members(), database.alarms(), database.applied(), database.revision());
     let (mut mvcc, mut taken) = (Mvcc::new(Pager::in_memory()), Taken::default());
     mvcc.begin_taking(database.compacted().map_err(text)?)?;
     for lease in database.leases().map_err(text)? {
         mvcc.take_lease(lease.id, lease.ttl).map_err(boxed)??;
     }
-    let mut versions = database.versions().map_err(text)?;
-    while let Some(version) = versions.next().map_err(text)? {
-        mvcc.take_version(&version, &mut taken).map_err(boxed)??;
+    let mut versions = database.versions_behind(taken.last).map_err(text)?;
+    let mut all = Vec::new();
+    while let Some((_, place)) = versions.next().map_err(text)? {
+        all.push(database.version_at(&place).map_err(text)?);
     }
+    mvcc.take_all(&all, &mut taken).map_err(boxed)??;
     mvcc.end_taking(database.auth().map_err(text)?).map_err(boxed)?;
     let checked = rules::check(&mvcc.view()).map_err(boxed)?;
     assert!(checked.is_ok(), "{:?}", checked.err());
@@ -143,6 +147,26 @@ pub fn etcd_database_seeds() -> Vec<Vec<u8>> {
         ]),
         build(&[("key", Vec::new()), ("meta", Vec::new())]),
     ]
+}
+
+/// Any bytes as a file of etcd's log, whose entries are applied, and as its file of members. Gives the revision that they lead to.
+///
+/// # Panics
+/// The store breaks one of its rules after that.
+pub fn etcd_log(input: &[u8]) -> Option<i64> {
+    let mut members = Members::of_snap(input).unwrap_or_default();
+    let mut log = wal::Log::default();
+    log.read("memory".as_ref(), &Bytes::copy_from_slice(input), true, 0).ok()?;
+    let mut mvcc = Mvcc::new(Pager::in_memory());
+    for (index, entry) in (1..).zip(log.entries) {
+        if entry.is_of_members {
+            members.change(&entry.data, &|_| true)?;
+        }
+        requests::apply(&mut mvcc, &wal::Entry { index, ..entry }, true).ok()?.then_some(())?;
+    }
+    let checked = rules::check(&mvcc.view()).ok()?;
+    assert!(checked.is_ok(), "{:?}", checked.err());
+    Some(mvcc.position().revision)
 }
 
 /// Inputs of [`credentials`]: a token with its key, a login, a token of a member.

@@ -19,7 +19,8 @@
 //! | [`membership`] | changes of the members, with the checks that etcd makes |
 //! | [`comparing`] | whether members have the same data |
 //! | [`compactor`] | compaction by period and by revision |
-//! | [`cli`] | sub-commands: backup, restore, check |
+//! | `etcd`, `moving` | etcd's files; from them to coffer's, and back |
+//! | [`cli`] | sub-commands: backup, restore, check, import, export, migrate |
 //! | [`http`] | health, version, metrics |
 //! | [`metrics`], [`logging`] | what an operator sees, under etcd's names |
 
@@ -32,6 +33,7 @@ pub mod comparing;
 pub mod config;
 mod etcd;
 mod fetching;
+mod files;
 pub mod http;
 pub mod jwt;
 pub mod logging;
@@ -39,11 +41,13 @@ mod logins;
 pub mod member;
 pub mod membership;
 pub mod metrics;
+mod moving;
 pub mod oidc;
 mod owners_door;
 pub mod passwords;
 pub mod peers;
 pub mod portions;
+mod progress;
 pub mod propose;
 pub mod proto;
 pub mod read;

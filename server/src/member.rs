@@ -1,6 +1,7 @@
 //! A member from its configuration: directory, log, serving threads, listeners; and the way back.
 //!
 //! Start:
+//! 0. data of etcd in the directory are imported (`moving`);
 //! 1. where there are no data yet, the flags of a first start are checked (`first`);
 //! 2. addresses are bound, and the data directory is made, checked and locked ([`directory`]): one that is not there yet only
 //!    after the binding, so that a taken port leaves nothing behind;
@@ -22,6 +23,7 @@
 //! 5. the lock is given up.
 
 pub mod advice;
+pub(crate) mod alone;
 pub mod directory;
 pub(crate) mod first;
 pub mod identity;
@@ -93,6 +95,8 @@ pub enum StartError {
     Listen(String),
     /// There are no data yet, and a first member cannot be made of these flags.
     FirstStart(String),
+    /// etcd's data were not imported.
+    Import(String),
     /// The log, and where it lies.
     Log(Box<LogError>, Place),
     /// There is no log, but the page file of a member that had one.
@@ -120,6 +124,7 @@ impl fmt::Display for StartError {
             StartError::Directory(refusal) => refusal.fmt(f),
             StartError::Listen(text)
             | StartError::FirstStart(text)
+            | StartError::Import(text)
             | StartError::Tls(text)
             | StartError::Audit(text) => f.write_str(text),
             StartError::Log(error, place) => f.write_str(&place.advise(error)),
@@ -180,6 +185,7 @@ impl Member {
     /// # Errors
     /// See [`StartError`]; nothing is left running.
     pub fn start(config: Config, on_fault: OnFault) -> Result<Member, StartError> {
+        crate::moving::starting::before_start(&config).map_err(StartError::Import)?;
         let open = || DataDirectory::open(&config).map_err(StartError::Directory);
         if DataDirectory::is_missing(&config) {
             First::of(&config).map_err(StartError::FirstStart)?;
@@ -361,6 +367,10 @@ fn start_log(
     // Once there is a log it says who this is; the flags of the first start count no more, as with etcd.
     let written = recovery::identity_of(directory.wal_path()).map_err(of_log)?;
     let written = written.or_else(|| crate::repair::identity_without_log(&config, &directory.page_file()));
+    if let Some(ids) = written.filter(|_| config.force_new_cluster) {
+        alone::force(&config, directory, ids).map_err(of_log)?;
+    }
+    let left = alone::removed(&directory.page_file()).map_err(|fault| of_log(fault.into()))?;
     let (cluster_id, own, members) = match written {
         Some((cluster_id, own)) => (cluster_id, own, First::members_of(&config)),
         None if config.joins => {
@@ -447,7 +457,7 @@ fn start_log(
     if node.replayed().log_mended {
         crate::repair::count();
     }
-    let inbox = Arc::new(ToNode { node: node.clone(), tasks: OnceLock::new() });
+    let inbox = Arc::new(ToNode { node: node.clone(), left, tasks: OnceLock::new() });
     if let Err(error) = peers.deliver(Arc::clone(&inbox) as Arc<dyn Inbox>) {
         node.stop();
         return Err(StartError::Thread(error));

@@ -9,18 +9,18 @@ const SPINNER: &str = "{msg} {spinner} {elapsed}";
 const TURN: Duration = Duration::from_millis(200);
 
 /// How far something has come.
-pub(super) struct Progress {
+pub(crate) struct Progress {
     bar: ProgressBar,
 }
 
 impl Progress {
     /// Begins; the total, in bytes, may come later.
-    pub(super) fn begin(what: &'static str) -> Progress {
+    pub(crate) fn begin(what: &'static str) -> Progress {
         Progress::drawn(ProgressBar::new(0), BAR, what)
     }
 
     /// Begins something whose end is not known.
-    pub(super) fn begin_endless(what: &'static str) -> Progress {
+    pub(crate) fn begin_endless(what: &'static str) -> Progress {
         let progress = Progress::drawn(ProgressBar::new_spinner(), SPINNER, what);
         // the thread that turns it is not needed where nobody looks
         if !progress.bar.is_hidden() {
@@ -38,9 +38,16 @@ impl Progress {
         Progress { bar }
     }
 
+    /// Whether nobody sees it.
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.bar.is_hidden()
+    }
+
     /// Tells how far it has come, out of how much.
-    pub(super) fn set(&self, done: u64, total: u64) {
-        self.bar.set_length(total);
+    pub(crate) fn set(&self, done: u64, total: u64) {
+        if self.bar.length() != Some(total) {
+            self.bar.set_length(total);
+        }
         self.bar.set_position(done);
     }
 }

@@ -13,6 +13,7 @@
 use crate::catch_up::RESTART;
 use crate::config::Config;
 use crate::fetching::{self, Pace};
+use crate::files::write;
 use crate::member::StartError;
 use crate::member::directory::{DataDirectory, PAGE_FILE_NAME};
 use crate::member::first::First;
@@ -23,19 +24,18 @@ use coffer_engine::command::Member;
 use coffer_engine::error::Fault;
 use coffer_engine::pager::offline::stored_owner;
 use coffer_raftlog::error::Error as LogError;
-use std::fs::File;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// File with the peer URLs of the others, one a line.
-const PEERS_NAME: &str = "peers";
+pub(crate) const PEERS_NAME: &str = "peers";
 /// File that says why the next start is to take another member's state.
 const NOTE_NAME: &str = "damaged";
 /// File that says the same where the data are wrong, though nothing is damaged: they are not served again.
-const STRAYED_NAME: &str = "strayed";
+pub(crate) const STRAYED_NAME: &str = "strayed";
 /// How often a member looks for damage, and for changes of the members.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// One member after the other stops for its repair: the next one looks so much later whether all others answer.
@@ -80,7 +80,7 @@ pub async fn run(serving: Arc<Serving>) {
         let Some(place) = members.iter().position(|member| member.id == shared.member_id) else { continue };
         let others = urls_of_others(&members, shared.member_id);
         if written != others {
-            match write(&shared.config.data_dir, PEERS_NAME, &others.join("\n")) {
+            match write(&shared.config.data_dir.join(PEERS_NAME), others.join("\n")) {
                 Ok(()) => written = others,
                 Err(error) if !told => {
                     tracing::warn!(%error, "the addresses of the other members are not written down; this is tried again");
@@ -96,7 +96,7 @@ pub async fn run(serving: Arc<Serving>) {
         }
         let asking = Arc::clone(shared);
         if tokio::task::spawn_blocking(move || all_answer(&asking, &members)).await.unwrap_or(false) {
-            match write(&shared.config.data_dir, NOTE_NAME, &why) {
+            match write(&shared.config.data_dir.join(NOTE_NAME), why) {
                 Ok(()) => return RESTART.notify_one(),
                 Err(error) => tracing::warn!(%error, "the damaged page file is not repaired"),
             }
@@ -110,15 +110,6 @@ fn all_answer(shared: &Shared, members: &[Member]) -> bool {
     let answers = |url: &String| ask(url, caller, "/members", "").is_ok_and(|answer| answer.status == 200);
     let mut others = members.iter().filter(|member| member.id != shared.member_id);
     others.all(|member| member.peer_urls.iter().any(answers))
-}
-
-/// Writes a file of its own, whole or not at all.
-fn write(data_dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let part = data_dir.join(format!("{name}.part"));
-    let mut file = File::create(&part)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(part, data_dir.join(name))
 }
 
 /// Cluster and member where the log of one of several members is lost, if its flags and the page file agree on that: a page file
@@ -143,7 +134,7 @@ fn is_of_data(config: &Config, error: &LogError) -> bool {
 
 /// A member cannot go on: whether it is to start again, with another one's state.
 pub fn helps_after(config: &Config, error: &LogError) -> bool {
-    let noted = |name| write(&config.data_dir, name, &error.to_string()).is_ok();
+    let noted = |name| write(&config.data_dir.join(name), error.to_string()).is_ok();
     if let LogError::Strayed { .. } = error {
         // whoever starts it next must not serve these data either
         return noted(STRAYED_NAME) && !was_just_repaired();

@@ -1,5 +1,7 @@
 //! How many entries lie in a range, from the counts that branches keep: O(log n).
 
+use super::cursor::Entry;
+use super::longkey;
 use super::node::{Node, OrFault, open};
 use super::search::{child_of, place};
 use crate::pager::page::{ChildRef, PageId, TreeId};
@@ -63,6 +65,35 @@ pub fn rank(
         Err(entry) => entry,
     };
     Ok(below.wrapping_add(here as u64))
+}
+
+/// The entry that has `rank` others below it.
+///
+/// # Errors
+/// As [`count`].
+pub fn nth<'p>(
+    pages: &'p impl Pages,
+    tree: TreeId,
+    root: Option<&ChildRef>,
+    mut rank: u64,
+) -> Paged<Option<Entry<'p>>> {
+    let Some(mut at) = root.copied() else { return Ok(None) };
+    let mut node = open(pages, tree, &at, None)?;
+    while !node.is_leaf() {
+        let mut entry = 0;
+        while entry + 1 < node.entries()
+            && let Some(rest) = rank.checked_sub(node.count(entry).or_fault(pages, at.id)?)
+        {
+            (entry, rank) = (entry + 1, rest);
+        }
+        at = node.child(entry).or_fault(pages, at.id)?;
+        node = open(pages, tree, &at, Some(node.level()))?;
+    }
+    if rank >= node.entries() as u64 {
+        return Ok(None);
+    }
+    let (key, value) = node.entry(rank as usize).or_fault(pages, at.id)?;
+    Ok(Some((longkey::whole(pages, tree, at.id, key)?, value)))
 }
 
 /// Entries below the children before `entry`, summed from the side that is shorter.

@@ -45,7 +45,7 @@ pub mod rules;
 mod search;
 
 pub use ahead::read_ahead;
-pub use count::{count, rank, total};
+pub use count::{count, nth, rank, total};
 pub use cursor::{Cursor, Entry};
 pub use node::validate;
 pub use relocate::relocate;

@@ -18,18 +18,22 @@ impl<P: PagesMut> Mvcc<P> {
     /// # Errors
     /// Outside the fault met; inside [`Refusal::FutureRevision`] for a revision above [`REVISION_MAX`].
     pub fn begin_anew(&mut self, bump: Option<i64>) -> Paged<Result<(), Refusal>> {
-        if let Some(by) = bump {
-            let revision =
-                self.standing.revision.checked_add(by).filter(|revision| *revision <= REVISION_MAX);
-            let Some(revision) = revision else { return Ok(Err(Refusal::FutureRevision)) };
-            self.standing.revision = revision;
-            if let Err(refusal) = self.compact(revision) {
-                return Ok(Err(refusal));
-            }
+        if let Some(Err(refusal)) = bump.map(|by| self.bump(by)) {
+            return Ok(Err(refusal));
         }
         self.standing.applied = 0;
         self.standing.applied_term = 0;
         let auth = Arc::clone(&self.cluster.auth);
         self.set_cluster(Cluster { auth, ..Cluster::default() }).map(Ok)
+    }
+
+    /// Raises the current revision, and compacts everything before.
+    ///
+    /// # Errors
+    /// [`Refusal::FutureRevision`] for a revision above [`REVISION_MAX`].
+    pub fn bump(&mut self, by: i64) -> Result<(), Refusal> {
+        let revision = self.standing.revision.checked_add(by).filter(|revision| *revision <= REVISION_MAX);
+        self.standing.revision = revision.ok_or(Refusal::FutureRevision)?;
+        self.compact(self.standing.revision)
     }
 }

@@ -42,6 +42,14 @@ impl<P: PagesMut> Mvcc<P> {
         if self.cluster.bootstrapped {
             return Ok(());
         }
+        self.set_members(cluster_id, members)
+    }
+
+    /// Makes these the members, whoever they were. No entry does that: it is for a state that no other member has.
+    ///
+    /// # Errors
+    /// The fault met.
+    pub fn set_members(&mut self, cluster_id: u64, members: &[Member]) -> Paged<()> {
         let members: BTreeMap<_, _> = members.iter().map(|member| (member.id, member.clone())).collect();
         let ids = |learners: bool| {
             members.values().filter(|m| m.is_learner == learners).map(|m| m.id).collect::<Vec<_>>()

@@ -1,4 +1,5 @@
-//! Takes in what another store of this kind holds, version after version, in the order of their revisions.
+//! Takes in what another store of this kind holds, in two passes. The first goes by key and makes the entry of each key's oldest
+//! version; the second goes by revision. So both trees grow at their ends: in any other order each version would rewrite a leaf.
 //!
 //! | version at | what becomes of it |
 //! |---|---|
@@ -12,17 +13,18 @@
 use super::anew::REVISION_MAX;
 use super::apply::Mvcc;
 use super::cell::{
-    Body, Entry, Fields, Grave, KEY_IN_RECORD_MAX, Record, RecordKey, goes_to_run, revision_key,
+    Body, Entry, Fields, Grave, KEY_IN_RECORD_MAX, Malformed, Record, RecordKey, goes_to_run, revision_key,
 };
 use super::hash::sum_of;
 use super::lease::{TTL_SECONDS_MAX, attachment_key};
 use super::spine::Link;
+use super::view::Newest;
 use crate::auth::Auth;
-use crate::command::PutRequest;
+use crate::command::{AlarmAction, AlarmMember, AlarmRequest, PutRequest};
 use crate::error::ReadError;
 use crate::pager::page::{RunRef, TreeId};
 use crate::pager::{Paged, PagesMut};
-use crate::types::{Revision, Version};
+use crate::types::{KeyValue, Revision, Version};
 use bytes::Bytes;
 
 /// What was taken in so far.
@@ -32,11 +34,47 @@ pub struct Taken {
     pub hash: u32,
     /// How many versions have come.
     pub versions: u64,
-    last: Revision,
+    /// How many the first pass was given.
+    pub oldest: u64,
+    /// The last revision of the second pass.
+    pub last: Revision,
 }
+
+/// Under this key `State` holds a [`Taken`] until the end.
+const TAKING: &[u8] = b"taking";
 
 /// Why something cannot be of a whole history.
 type Odd = String;
+
+/// Whether a version may be the oldest one of its key.
+pub fn is_oldest(version: &Version, compacted: i64) -> bool {
+    version.revision.main <= compacted || (!version.tombstone && version.kv.version == 1)
+}
+
+fn check(Version { revision, tombstone, kv }: &Version) -> Result<(), Odd> {
+    if !(1..=REVISION_MAX).contains(&revision.main) {
+        return Err(format!("there is no revision {revision}"));
+    }
+    let begun = if kv.version == 1 { revision.main } else { 1 };
+    let is_sound =
+        (begun..=revision.main).contains(&kv.create_revision) && (1..=REVISION_MAX).contains(&kv.version);
+    if *tombstone || is_sound && kv.mod_revision == revision.main {
+        return Ok(());
+    }
+    let text = format!("version {} since {} of {}", kv.version, kv.create_revision, kv.mod_revision);
+    Err(format!("key {:?} at revision {revision}: {text} cannot be", kv.key))
+}
+
+fn fields(kv: &KeyValue, run: Option<RunRef>) -> Fields<'_> {
+    let KeyValue { create_revision, mod_revision, version, lease, .. } = *kv;
+    Fields {
+        create_revision,
+        mod_revision,
+        version,
+        value: if run.is_some() { &[] } else { &kv.value },
+        lease,
+    }
+}
 
 impl<P: PagesMut> Mvcc<P> {
     /// Begins, in a store that is new. What is below `compacted` is hidden; nothing is if that is -1.
@@ -61,6 +99,46 @@ impl<P: PagesMut> Mvcc<P> {
         Ok(())
     }
 
+    /// Notes how far it has come, in the state itself: whichever root becomes durable knows where to go on.
+    ///
+    /// # Errors
+    /// The fault met.
+    pub fn note_taken(&mut self, taken: &Taken) -> Paged<()> {
+        let numbers =
+            [taken.hash.into(), taken.versions, taken.oldest, taken.last.main as u64, taken.last.sub as u64];
+        self.insert(TreeId::State, TAKING, numbers.map(u64::to_le_bytes).as_flattened())
+    }
+
+    /// What was noted last; `None` before the beginning and after the end.
+    ///
+    /// # Errors
+    /// The fault met.
+    pub fn taken(&self) -> Paged<Option<Taken>> {
+        let view = self.view();
+        let Some(bytes) = view.get(TreeId::State, TAKING)? else { return Ok(None) };
+        let numbers = <[[u8; 8]; 5]>::try_from(bytes.as_chunks().0).map_err(|_| Malformed);
+        let [hash, versions, oldest, main, sub] = view.read(TreeId::State, numbers)?.map(u64::from_le_bytes);
+        Ok(Some(Taken {
+            hash: hash as u32,
+            versions,
+            oldest,
+            last: Revision { main: main as i64, sub: sub as i64 },
+        }))
+    }
+
+    /// Says up to which entry of its log the other store had applied them.
+    pub fn take_place(&mut self, applied: u64, term: u64) {
+        (self.standing.applied, self.standing.applied_term) = (applied, term);
+    }
+
+    /// Takes in an alarm that is up.
+    ///
+    /// # Errors
+    /// The fault met.
+    pub fn take_alarm(&mut self, AlarmMember { member_id, alarm }: AlarmMember) -> Paged<()> {
+        self.alarm(&AlarmRequest { action: AlarmAction::Activate, member_id, alarm }).map(drop)
+    }
+
     /// Takes in a lease with its whole time.
     ///
     /// # Errors
@@ -73,40 +151,62 @@ impl<P: PagesMut> Mvcc<P> {
         }
     }
 
-    /// Takes in the next version.
+    /// First pass: takes in the next version that [`is_oldest`], by key and then by revision.
+    ///
+    /// # Errors
+    /// Outside the fault met, inside why there can be no such version.
+    pub fn take_oldest(&mut self, version: &Version, taken: &mut Taken) -> Paged<Result<(), Odd>> {
+        if let Err(odd) = check(version) {
+            return Ok(Err(odd));
+        }
+        if version.revision.main <= self.standing.compacted {
+            self.keep(version, taken)?;
+            taken.versions += 1;
+        } else if let Newest::Absent = self.view().newest(&version.kv.key)? {
+            self.enter(version)?;
+        }
+        taken.oldest += 1;
+        Ok(Ok(()))
+    }
+
+    /// Second pass: takes in the next version above the compaction revision.
     ///
     /// # Errors
     /// Outside the fault met, inside why it cannot follow what has come.
     pub fn take_version(&mut self, version: &Version, taken: &mut Taken) -> Paged<Result<(), Odd>> {
         let revision = version.revision;
-        if !(1..=REVISION_MAX).contains(&revision.main) {
-            return Ok(Err(format!("there is no revision {revision}")));
+        if let Err(odd) = check(version) {
+            return Ok(Err(odd));
         }
         if revision <= taken.last {
             return Ok(Err(format!("revision {revision} comes after {}", taken.last)));
         }
-        let kv = &version.kv;
-        let begun = if kv.version == 1 { revision.main } else { 1 };
-        let is_sound = (begun..=revision.main).contains(&kv.create_revision) && kv.version > 0;
-        if !(version.tombstone || is_sound && kv.mod_revision == revision.main) {
-            let text = format!("version {} since {} of {}", kv.version, kv.create_revision, kv.mod_revision);
-            return Ok(Err(format!("key {:?} at revision {revision}: {text} cannot be", kv.key)));
+        let follows = Revision { main: self.standing.revision + 1, sub: 0 };
+        if revision != follows && revision != (Revision { sub: taken.last.sub + 1, ..taken.last }) {
+            return Ok(Err(format!("revision {revision} comes where {follows} is due")));
         }
-        if revision.main <= self.standing.compacted {
-            self.keep(version, taken)?;
-        } else {
-            let follows = Revision { main: self.standing.revision + 1, sub: 0 };
-            let goes_on = Revision { sub: taken.last.sub + 1, ..taken.last };
-            let is_next = revision == follows || (taken.last.main == revision.main && revision == goes_on);
-            if !is_next {
-                return Ok(Err(format!("revision {revision} comes where {follows} is due")));
-            }
-            if let Err(odd) = self.make(version, taken)? {
+        let made = self.make(version, taken)?;
+        taken.last = revision;
+        taken.versions += 1;
+        Ok(made)
+    }
+
+    /// Both passes, over versions that are in memory, in the order of their revisions.
+    ///
+    /// # Errors
+    /// As those.
+    pub fn take_all(&mut self, versions: &[Version], taken: &mut Taken) -> Paged<Result<(), Odd>> {
+        let compacted = self.standing.compacted;
+        let mut oldest: Vec<&Version> =
+            versions.iter().filter(|version| is_oldest(version, compacted)).collect();
+        oldest.sort_by_key(|version| &version.kv.key);
+        let later = versions.iter().filter(|version| version.revision.main > compacted);
+        for (number, version) in oldest.iter().copied().chain(later).enumerate() {
+            let take = if number < oldest.len() { Mvcc::take_oldest } else { Mvcc::take_version };
+            if let Err(odd) = take(self, version, taken)? {
                 return Ok(Err(odd));
             }
         }
-        taken.last = revision;
-        taken.versions += 1;
         Ok(Ok(()))
     }
 
@@ -117,6 +217,7 @@ impl<P: PagesMut> Mvcc<P> {
     /// The fault met.
     pub fn end_taking(&mut self, auth: Auth) -> Paged<Vec<i64>> {
         self.set_tells(true);
+        self.remove(TreeId::State, TAKING)?;
         let leases = self.view().leases_with_keys()?;
         let mut made = Vec::new();
         for id in leases {
@@ -136,8 +237,15 @@ impl<P: PagesMut> Mvcc<P> {
     fn make(&mut self, version: &Version, taken: &mut Taken) -> Paged<Result<(), Odd>> {
         let Version { revision, tombstone, kv } = version;
         let odd = |what: &str| Ok(Err(format!("key {:?} at revision {revision}: {what}", kv.key)));
-        if *tombstone {
-            if self.view().entry(&kv.key)?.is_none() {
+        let there = self.view().entry(&kv.key)?.map(|entry| (entry.revision, entry.body.run));
+        if let Some((entered, run)) = there.filter(|there| there.0 >= *revision) {
+            if entered > *revision || *tombstone {
+                return odd("it is changed and was not there");
+            }
+            self.record_entered(version, run)?;
+            self.standing.revision = revision.main;
+        } else if *tombstone {
+            if there.is_none() {
                 return odd("it is deleted and was not there");
             }
             let mut writer = self.writer_at(*revision);
@@ -173,7 +281,6 @@ impl<P: PagesMut> Mvcc<P> {
         let Version { revision, tombstone, kv } = version;
         self.forget(&kv.key, taken)?;
         let is_told = revision.main == self.standing.compacted;
-        let has_previous = *tombstone || kv.version > 1;
         let mut value = Vec::new();
         if *tombstone {
             if is_told {
@@ -183,29 +290,40 @@ impl<P: PagesMut> Mvcc<P> {
             }
             return Ok(());
         }
-        let run =
-            goes_to_run(kv.key.len(), kv.value.len()).then(|| self.pages.new_run(TreeId::Keys, &kv.value));
-        let fields = Fields {
-            create_revision: kv.create_revision,
-            mod_revision: revision.main,
-            version: kv.version,
-            value: if run.is_some() { &[] } else { &kv.value },
-            lease: kv.lease,
-        };
-        Entry::put(&mut value, revision.sub, Link::FIRST.number, has_previous, &[], &fields, run.as_ref());
-        self.insert(TreeId::Keys, &kv.key, &value)?;
+        let run = self.enter(version)?;
         if is_told {
-            let mut body = Vec::new();
-            fields.put(&mut body);
-            self.record(*revision, &kv.key, false, has_previous, &Body { bytes: &body, run })?;
-        }
-        if kv.lease != 0 {
-            let mut attachment = Vec::new();
-            attachment_key(kv.lease, &kv.key, &mut attachment);
-            self.insert(TreeId::LeaseKeys, &attachment, &[])?;
+            self.record_entered(version, run)?;
         }
         taken.hash = taken.hash.wrapping_add(sum_of(*revision, false, kv));
         Ok(())
+    }
+
+    /// Makes the entry of a key that is not there, without a record.
+    fn enter(&mut self, Version { revision, kv, .. }: &Version) -> Paged<Option<RunRef>> {
+        let run =
+            goes_to_run(kv.key.len(), kv.value.len()).then(|| self.pages.new_run(TreeId::Keys, &kv.value));
+        let mut value = Vec::new();
+        Entry::put(
+            &mut value,
+            revision.sub,
+            Link::FIRST.number,
+            kv.version > 1,
+            &[],
+            &fields(kv, run),
+            run.as_ref(),
+        );
+        self.insert(TreeId::Keys, &kv.key, &value)?;
+        if kv.lease != 0 {
+            attachment_key(kv.lease, &kv.key, &mut value);
+            self.insert(TreeId::LeaseKeys, &value, &[])?;
+        }
+        Ok(run)
+    }
+
+    fn record_entered(&mut self, Version { revision, kv, .. }: &Version, run: Option<RunRef>) -> Paged<()> {
+        let mut body = Vec::new();
+        fields(kv, run).put(&mut body);
+        self.record(*revision, &kv.key, false, kv.version > 1, &Body { bytes: &body, run })
     }
 
     fn record(

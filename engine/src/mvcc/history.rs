@@ -50,7 +50,7 @@ impl<'p, P: Pages> View<'p, P> {
     }
 
     /// Whether a record at or above the compaction revision is one of what is visible.
-    fn is_visible(&self, record: &Record<'p>, key: &[u8]) -> Paged<bool> {
+    pub(super) fn is_visible(&self, record: &Record<'p>, key: &[u8]) -> Paged<bool> {
         let standing = self.standing;
         // once the walk is done only such are left, and the rule need not be asked
         if record.revision.main > standing.compacted || standing.compaction_done == standing.compacted {

@@ -11,6 +11,7 @@
 //! | [`apply`] | the writer: one command after the other, into the transaction that is open |
 //! | `anew` | the state of a backup becomes that of a new cluster |
 //! | [`foreign`] | takes in what another store of this kind holds |
+//! | [`ordered`] | all versions by revision, for such a store |
 //! | [`publish`] | the writer over the page file: opening, publishing |
 //! | `write` | puts and deletes within one main revision; who holds the runs of large values |
 //! | `event_bytes` | the bytes of a batch's events, together |
@@ -55,6 +56,7 @@ pub mod foreign;
 pub mod hash;
 pub mod history;
 mod lease;
+pub mod ordered;
 mod portion;
 pub mod publish;
 pub mod range;

@@ -7,6 +7,7 @@ use coffer_engine::auth::Auth;
 use coffer_engine::btree::mem::MemPages;
 use coffer_engine::command::{Command, RangeRequest, Stamped};
 use coffer_engine::mvcc::foreign::Taken;
+use coffer_engine::mvcc::ordered::Ordered;
 use coffer_engine::mvcc::rules::check;
 use coffer_engine::mvcc::{KeyValue, Mvcc, Revision};
 use coffer_engine::types::Version;
@@ -30,15 +31,38 @@ fn of_keys(steps: &[Step]) -> Vec<Step> {
 fn take_in(versions: &[Version], compacted: i64) -> (Mvcc<MemPages>, Taken) {
     let (mut mvcc, mut taken) = (Mvcc::new(MemPages::new()), Taken::default());
     mvcc.begin_taking(compacted).unwrap();
-    for version in versions {
-        assert_eq!(mvcc.take_version(version, &mut taken).unwrap(), Ok(()), "{version:?}");
-    }
+    assert_eq!(mvcc.take_all(versions, &mut taken).unwrap(), Ok(()));
+    mvcc.note_taken(&taken).unwrap();
+    assert_eq!(mvcc.taken().unwrap(), Some(taken));
     assert_eq!(mvcc.end_taking(Auth::default()).unwrap(), Vec::<i64>::new());
     mvcc.pages_mut().publish();
     (mvcc, taken)
 }
 
+/// What is given to another store, one version a step, is what is visible and what was planned.
+fn compare_given(pair: &Pair) {
+    let view = pair.mvcc.view();
+    let (mut planned, mut given) = (Vec::new(), Vec::new());
+    let mut ordered =
+        Ordered::begin(&view, &mut |at, tombstone, bytes| planned.push((at, tombstone, bytes))).unwrap();
+    let mut take = |revision: Revision, tombstone, kv: &KeyValue| {
+        let mut wire = Vec::new();
+        kv.encode(&mut wire);
+        assert_eq!(planned[given.len()], (revision, tombstone, wire.len()));
+        given.push(Version {
+            revision,
+            tombstone,
+            kv: Arc::new(KeyValue { mod_revision: revision.main, ..kv.clone() }),
+        });
+        false
+    };
+    while ordered.step(&view, &mut take).unwrap() {}
+    assert_eq!(given.len(), planned.len());
+    assert_eq!(given, view.state().unwrap().versions);
+}
+
 fn compare(pair: &Pair) {
+    compare_given(pair);
     pair.check();
     pair.compare_state();
     pair.compare_at_all_revisions(&RangeRequest { range: everything(), ..RangeRequest::default() });
@@ -73,6 +97,7 @@ fn goes_on(before: &[Step], after: &[Step], with_hidden: bool) {
             pair.compact_step(budget);
         }
         pair.check();
+        compare_given(&pair);
     }
     compare(&pair);
     while pair.compact_step(3) {}
@@ -126,12 +151,12 @@ fn what_cannot_be_a_history_is_refused_by_name() {
         (vec![version(2, 0, "a", 1, 1, 0)], "cannot be"),
         (vec![version(0, 0, "a", 0, -1, 0)], "there is no revision 0.0"),
         (vec![version(2, 0, "a", 2, -1, 0)], "it is deleted and was not there"),
+        (vec![version(2, 0, "a", 2, -1, 0), version(3, 0, "a", 3, 1, 0)], "it is changed and was not there"),
     ];
     for (versions, expected) in odd {
         let (mut mvcc, mut taken) = (Mvcc::new(MemPages::new()), Taken::default());
         mvcc.begin_taking(-1).unwrap();
-        let said = versions.iter().map(|version| mvcc.take_version(version, &mut taken).unwrap());
-        let said = said.last().unwrap().unwrap_err();
+        let said = mvcc.take_all(&versions, &mut taken).unwrap().unwrap_err();
         assert!(said.contains(expected), "{said}");
     }
 }
@@ -142,16 +167,15 @@ fn leases_hold_their_keys_also_those_that_are_gone() {
     mvcc.begin_taking(5).unwrap();
     mvcc.take_lease(7, 60).unwrap().unwrap();
     assert!(mvcc.take_lease(7, 60).unwrap().is_err(), "twice");
-    for version in [
+    let versions = [
         version(3, 0, "a", 3, 1, 7),
         version(4, 0, "b", 4, 1, 8),
         version(5, 0, "a", 3, 2, 8),
         version(6, 0, "c", 6, 1, 7),
         version(7, 0, "d", 7, 1, 9),
         version(8, 0, "d", 0, -1, 0),
-    ] {
-        mvcc.take_version(&version, &mut taken).unwrap().unwrap();
-    }
+    ];
+    mvcc.take_all(&versions, &mut taken).unwrap().unwrap();
     let auth = Auth::new(false, 7, BTreeMap::new(), BTreeMap::new());
     assert_eq!(mvcc.end_taking(auth.clone()).unwrap(), [8], "no key names 9 any more");
     mvcc.pages_mut().publish();

@@ -3,6 +3,7 @@
 
 use crate::config::value;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 /// What a flag takes.
@@ -234,6 +235,11 @@ impl Arguments {
     /// When the command has no such flag.
     pub(super) fn text(&self, name: &str) -> &str {
         self.given.get(name).map(String::as_str).expect("a flag of this command")
+    }
+
+    /// A file or directory, if one is named.
+    pub(super) fn path(&self, name: &str) -> Option<&Path> {
+        Some(self.text(name)).filter(|text| !text.is_empty()).map(Path::new)
     }
 
     /// A truth value.

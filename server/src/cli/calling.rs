@@ -65,8 +65,7 @@ impl Interceptor for Shown {
 }
 
 /// A user and his password.
-fn user(arguments: &Arguments) -> Result<Option<(String, String)>, Failure> {
-    let (user, password) = (arguments.text("user"), arguments.text("password"));
+fn user(user: &str, password: &str) -> Result<Option<(String, String)>, Failure> {
     match user.split_once(':') {
         _ if user.is_empty() => Ok(None),
         Some((name, inside)) if password.is_empty() => Ok(Some((name.to_owned(), inside.to_owned()))),
@@ -90,7 +89,20 @@ type Ended = Arc<Mutex<Option<String>>>;
 
 impl Calling {
     pub(super) fn new(arguments: &Arguments) -> Result<Calling, Failure> {
-        let file = |name| Some(arguments.text(name)).filter(|file| !file.is_empty()).map(PathBuf::from);
+        Calling::by(arguments, "", arguments.text("endpoints"))
+    }
+
+    /// The same by the flags that begin with `prefix`, where they are given.
+    pub(super) fn by(arguments: &Arguments, prefix: &str, endpoints: &str) -> Result<Calling, Failure> {
+        let own_text =
+            |name: &str| Some(arguments.text(&format!("{prefix}{name}"))).filter(|text| !text.is_empty());
+        let text = |name| own_text(name).unwrap_or(arguments.text(name));
+        let password = if own_text("user").is_some() {
+            own_text("password").unwrap_or_default()
+        } else {
+            text("password")
+        };
+        let file = |name| Some(text(name)).filter(|file| !file.is_empty()).map(PathBuf::from);
         let own = match (file("cert"), file("key")) {
             (Some(cert), Some(key)) => Some(Pair { cert, key }),
             (None, None) => None,
@@ -103,16 +115,18 @@ impl Calling {
         };
         let scheme = if own.is_none() && trust == Trust::System { "http" } else { "https" };
         // without a certificate of anybody there may be no authorities on this system, and no need for them
-        let trust = if scheme == "http" && !arguments.text("endpoints").contains("https://") {
-            Trust::Anybody
-        } else {
-            trust
-        };
+        let trust = if scheme == "http" && !endpoints.contains("https://") { Trust::Anybody } else { trust };
         let suites = Suites { names: Vec::new(), tls12: true, tls13: true };
         let caller = Caller::new(&trust, own.as_ref(), &suites, &[b"h2"]);
         let caller = caller.map_err(|error| Failure::new(FAILED, error))?;
         let dial_timeout = arguments.duration("dial-timeout");
-        Ok(Calling { user: user(arguments)?, caller, scheme, dial_timeout, ended: Ended::default() })
+        Ok(Calling {
+            user: user(text("user"), password)?,
+            caller,
+            scheme,
+            dial_timeout,
+            ended: Ended::default(),
+        })
     }
 
     /// An endpoint as a URL.

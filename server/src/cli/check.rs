@@ -8,9 +8,9 @@
 
 use super::args::{ArgumentKind, Arguments, Command, Flag};
 use super::print::bytes_text;
-use super::progress::Progress;
 use super::{Failure, Outcome, one_word};
 use crate::member::directory::{PAGE_FILE_NAME, WAL_DIR_NAME, is_same};
+use crate::progress::Progress;
 use coffer_engine::check::{
     DAMAGE_MAX, Damages, PageFileReport, WalReport, check_page_file, check_tie, check_wal,
 };
@@ -82,7 +82,7 @@ fn unchecked(text: String) -> Failure {
 
 /// Keeps members out of a directory as long as it is held; makes no file. One without a lock file was never a member's since
 /// its last copy.
-fn lock(directory: &Path) -> Result<Option<File>, Failure> {
+pub(super) fn lock(directory: &Path) -> Result<Option<File>, Failure> {
     let path = directory.join("lock");
     let file = match File::open(&path) {
         Ok(file) => file,

@@ -7,6 +7,8 @@
 //! coffer member COMMAND          shows and changes the members of a running cluster
 //! coffer auth recover            gives root a new password, by whoever owns a member's data
 //! coffer check DIR               checks a data directory that no member is using
+//! coffer import, export DIR      makes coffer's data directory of etcd's, and the reverse
+//! coffer migrate                 keeps one running cluster in step with another
 //! coffer version, help [COMMAND] prints what is asked for
 //! ```
 //! Flags, texts, forms of output and exit codes are those of etcd's tools where they have them. Results go to standard
@@ -15,18 +17,20 @@
 mod args;
 mod calling;
 mod check;
-mod from_etcd;
+mod export;
+mod import;
 mod member;
+mod migrate;
 mod part_file;
 mod print;
-mod progress;
 mod recover;
 mod restore;
 mod save;
 mod staging;
 mod status;
 
-use crate::config;
+use crate::config::{self, LogConfig, LogFormat, LogLevel, LogOutput};
+use crate::logging;
 use args::{Arguments, Command, Unread};
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -50,6 +54,10 @@ struct Failure {
 impl Failure {
     fn new(code: u8, text: impl Into<String>) -> Failure {
         Failure { code, text: text.into() }
+    }
+
+    fn of(error: impl std::fmt::Display) -> Failure {
+        Failure::new(FAILED, error.to_string())
     }
 }
 
@@ -94,8 +102,13 @@ const SNAPSHOT: Group = Group {
     ],
 };
 const GROUPS: [&Group; 3] = [&SNAPSHOT, &member::GROUP, &recover::GROUP];
-const CHECK: Sub =
-    Sub { name: "check", command: &check::COMMAND, run: check::run, bad_flags: check::UNCHECKED };
+/// Sub-commands that are called by one word.
+static SINGLES: [Sub; 4] = [
+    Sub { name: "check", command: &check::COMMAND, run: check::run, bad_flags: check::UNCHECKED },
+    Sub { name: "import", command: &import::COMMAND, run: import::run, bad_flags: FAILED },
+    Sub { name: "export", command: &export::COMMAND, run: export::run, bad_flags: FAILED },
+    Sub { name: "migrate", command: &migrate::COMMAND, run: migrate::run, bad_flags: FAILED },
+];
 
 /// Commands of etcd's client that people type here, too.
 const ETCDCTL: [&str; 15] = [
@@ -123,13 +136,12 @@ pub fn run() -> Option<ExitCode> {
         std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
     let (first, rest) = arguments.split_first()?;
     Some(match first.as_str() {
-        "check" => execute(&CHECK, rest),
         "help" => help(rest),
         "version" => show(&config::version()),
         flag if flag.is_empty() || flag.starts_with('-') => return None,
         word => match GROUPS.iter().find(|group| group.name == word) {
             Some(of) => group(of, rest),
-            None => unknown(word),
+            None => single(word, rest),
         },
     })
 }
@@ -146,10 +158,9 @@ fn help(words: &[String]) -> ExitCode {
         };
     }
     match words[..] {
-        ["check"] => show(&CHECK.command.help()),
         [] | ["help" | "version", ..] => show(&config::help()),
         [word, ..] if word.starts_with('-') => show(&config::help()),
-        [word, ..] => unknown(word),
+        [word, ..] => single(word, &["--help".to_owned()]),
     }
 }
 
@@ -169,11 +180,28 @@ fn unknown(word: &str) -> ExitCode {
     let hint = if ETCDCTL.contains(&word) {
         format!(": it is one of etcdctl, which works with coffer (etcdctl {word} ...)")
     } else {
-        let meant = config::nearest(word, ["snapshot", "member", "auth", "check", "help", "version"]);
+        let meant = config::nearest(
+            word,
+            ["snapshot", "member", "auth", "check", "import", "export", "migrate", "help", "version"],
+        );
         meant.map(|meant| format!("; did you mean {meant:?}?")).unwrap_or_default()
     };
     eprint!("Error: unknown command {word:?}{hint}\n\n{}", config::COMMANDS);
     ExitCode::from(FAILED)
+}
+
+fn single(word: &str, arguments: &[String]) -> ExitCode {
+    SINGLES.iter().find(|sub| sub.name == word).map_or_else(|| unknown(word), |sub| execute(sub, arguments))
+}
+
+/// For commands that tell what they do as a member does.
+fn log_to_stderr() -> Result<(), Failure> {
+    logging::init(&LogConfig {
+        level: LogLevel::Info,
+        format: LogFormat::Console,
+        outputs: vec![LogOutput::Stderr],
+    })
+    .map_err(|text| Failure::new(FAILED, text))
 }
 
 fn group(group: &Group, arguments: &[String]) -> ExitCode {

@@ -3,56 +3,56 @@
 //! ```text
 //! checksum > every page, all trees > page file of the new owner > begun anew > log with the first entry > named
 //! ```
-//! Of an etcd database `from_etcd` makes the page file. Where it is made, and when it gets its name: `staging`. Whose it is, is computed as
+//! Of an etcd database `moving::taking` makes the page file. Where it is made, and when it gets its name: `staging`. Whose it is, is computed as
 //! a member computes it that is started with the same flags, by the same code.
 
 use super::args::{ArgumentKind, Arguments, Command, Flag};
-use super::progress::Progress;
 use super::staging::{Places, Staging};
 use super::status::{check, check_checksum, failed, has_checksum, hash, open_disk};
-use super::{BAD_ARGUMENTS, FAILED, Failure, Outcome, from_etcd, one_word};
-use crate::config::{self, Config, LogConfig, LogFormat, LogLevel, LogOutput, Start};
+use super::{BAD_ARGUMENTS, FAILED, Failure, Outcome, one_word};
+use crate::config::{self, Config, Start};
 use crate::etcd::{Database, bolt};
-use crate::logging;
-use crate::member::directory::PAGE_FILE_NAME;
+use crate::member::directory::{PAGE_FILE_NAME, recovery_options};
 use crate::member::first::First;
-use coffer_engine::Micros;
+use crate::moving::taking;
+use crate::progress::Progress;
 use coffer_engine::disk::Disk;
 use coffer_engine::mvcc::REVISION_MAX;
 use coffer_engine::snapshot::Image;
 use coffer_engine::store::{Store, StoreOptions};
-use coffer_engine::wal::{HardState, NewBatch, WalOptions};
+use coffer_engine::wal::{HardState, NewBatch};
+use coffer_raftlog::offline::{clock, make_durable};
 use coffer_raftlog::recovery::{self, Recovered, RecoveryOptions};
-use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 use std::process::ExitCode;
 
-/// What the clock goes on by whenever it is asked: far, so that nothing waits for the time.
-const CLOCK_STEP_US: Micros = 1_000_000;
 /// What the first entry of a log, which is committed as it is made, leaves.
 const FIRST_HARD_STATE: HardState = HardState { term: 1, vote: 0, commit: 1 };
 
 pub(super) static COMMAND: Command = Command {
     usage: "coffer snapshot restore <filename> --data-dir {output dir} [options] [flags]",
     about: "Restores a member's snapshot to a data directory",
-    flags: &[
-        &DATA_DIR,
-        &WAL_DIR,
-        &INITIAL_CLUSTER,
-        &INITIAL_CLUSTER_TOKEN,
-        &PEER_URLS,
-        &NAME,
-        &SKIP_HASH_CHECK,
-        &MAP_SIZE,
-        &BUMP_REVISION,
-        &MARK_COMPACTED,
-    ],
+    flags: &FLAGS,
     also: &[],
     variables: None,
 };
 
-static DATA_DIR: Flag = Flag::new("data-dir", ArgumentKind::Text, "", "Path to the output data directory");
-static WAL_DIR: Flag =
+pub(super) static FLAGS: [&Flag; 10] = [
+    &DATA_DIR,
+    &WAL_DIR,
+    &INITIAL_CLUSTER,
+    &INITIAL_CLUSTER_TOKEN,
+    &PEER_URLS,
+    &NAME,
+    &SKIP_HASH_CHECK,
+    &MAP_SIZE,
+    &BUMP_REVISION,
+    &MARK_COMPACTED,
+];
+
+pub(super) static DATA_DIR: Flag =
+    Flag::new("data-dir", ArgumentKind::Text, "", "Path to the output data directory");
+pub(super) static WAL_DIR: Flag =
     Flag::new("wal-dir", ArgumentKind::Text, "", "Path to the WAL directory (use --data-dir if none given)");
 static INITIAL_CLUSTER: Flag = Flag::new(
     "initial-cluster",
@@ -102,16 +102,16 @@ static MARK_COMPACTED: Flag = Flag::new(
 /// Runs it.
 pub(super) fn run(arguments: &Arguments) -> Outcome {
     let file = Path::new(one_word(arguments, "snapshot restore requires exactly one argument")?);
+    restore(arguments, file, true)
+}
+
+/// Restores a file. A database that was copied from etcd's directory has no checksum.
+pub(super) fn restore(arguments: &Arguments, file: &Path, needs_checksum: bool) -> Outcome {
     let bump = bump(arguments)?;
     let config = config_of(arguments)?;
     let owner = First::of(&config).map_err(|text| Failure::new(FAILED, text))?;
-    let places = Places::of(&config)?;
-    logging::init(&LogConfig {
-        level: LogLevel::Info,
-        format: LogFormat::Console,
-        outputs: vec![LogOutput::Stderr],
-    })
-    .map_err(|text| Failure::new(FAILED, text))?;
+    let places = Places::of(&config.data_dir, config.wal_dir.as_deref())?;
+    super::log_to_stderr()?;
     let say = |what: &str| {
         tracing::info!(
             path = %file.display(),
@@ -125,13 +125,15 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     let check_whole = |has_checksum| match (arguments.boolean("skip-hash-check"), has_checksum) {
         (true, _) => Ok(()),
         (false, true) => check_checksum(file),
+        (false, false) if !needs_checksum => Ok(()),
         (false, false) => Err(Failure::new(FAILED, "snapshot missing hash but --skip-hash-check=false")),
     };
     if bolt::is_one(file) {
         check_whole(has_checksum(file)?)?;
         let database = Database::open(file).map_err(failed)?;
         let staging = Staging::begin(&places)?;
-        let store = from_etcd::make(disk.as_mut(), &database, page_file(&staging, &owner))?;
+        let store =
+            taking::take(disk.as_mut(), &database, &[], page_file(&staging, &owner)).map_err(Failure::of)?;
         begin_anew(disk.as_mut(), store, bump)?;
         begin_log(disk.as_mut(), &staging, &config, owner)?;
         staging.finish(&places)?;
@@ -152,7 +154,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
 }
 
 /// By how much the revision rises, if it does.
-fn bump(arguments: &Arguments) -> Result<Option<i64>, Failure> {
+pub(super) fn bump(arguments: &Arguments) -> Result<Option<i64>, Failure> {
     let by = arguments.unsigned("bump-revision");
     if (by > 0) != arguments.boolean("mark-compacted") {
         return Err(Failure::new(BAD_ARGUMENTS, "--mark-compacted required if --revision-bump > 0"));
@@ -176,7 +178,7 @@ fn check_bump(image: &Image, bump: Option<i64>) -> Result<(), Failure> {
 }
 
 /// What a member started with these flags would make of them.
-fn config_of(arguments: &Arguments) -> Result<Config, Failure> {
+pub(super) fn config_of(arguments: &Arguments) -> Result<Config, Failure> {
     let names = ["name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
     let mut flags: Vec<String> =
         names.iter().map(|name| format!("--{name}={}", arguments.text(name))).collect();
@@ -209,7 +211,7 @@ fn make_page_file(disk: &mut dyn Disk, image: &Image, pages: StoreOptions) -> Re
 }
 
 /// Whether a store has what it was made of.
-pub(super) fn compare(store: &Store, hash_wanted: u32, revision: i64) -> Result<(), Failure> {
+fn compare(store: &Store, hash_wanted: u32, revision: i64) -> Result<(), Failure> {
     let pinned = store.reader().pin_published();
     let restored = hash(&pinned, pinned.root()).map_err(failed)?;
     if (restored.hash, restored.current_revision) == (hash_wanted, revision) {
@@ -237,59 +239,25 @@ fn begin_anew(disk: &mut dyn Disk, mut store: Store, bump: Option<i64>) -> Resul
         );
         tracing::info!(revision, "marking revision compacted");
     }
-    make_durable(disk, &mut store).map_err(failed)
-}
-
-/// Runs checkpoints until all that is published is durable.
-fn make_durable(disk: &mut dyn Disk, store: &mut Store) -> Result<(), coffer_engine::error::Fault> {
-    let wanted = store.reader().pin_published().root().tx;
-    let mut completions = Vec::new();
-    let mut clock = Clock::default();
-    store.request_checkpoint();
-    while store.durable().tx < wanted || store.is_busy() {
-        let now = clock.now();
-        let next = store.step(disk, now, 0)?;
-        if let Some(full) = store.no_room() {
-            return Err(full);
-        }
-        disk.poll(&mut completions);
-        if completions.is_empty() && !next.at_once {
-            disk.wait(Some(10_000));
-            disk.poll(&mut completions);
-        }
-        for completion in completions.drain(..) {
-            store.complete(completion, now);
-        }
-    }
-    Ok(())
+    make_durable(disk, &mut store, &mut clock()).map_err(failed)
 }
 
 /// Begins the log: its first entry names the new cluster.
 fn begin_log(disk: &mut dyn Disk, staging: &Staging, config: &Config, owner: First) -> Result<(), Failure> {
-    let salt = RandomState::new().hash_one(owner.member_id);
-    let options = RecoveryOptions {
-        wal: WalOptions {
-            segment_bytes_min: config.wal_segment_bytes_min,
-            segment_bytes_max: config.wal_segment_bytes_max,
-            ..WalOptions::new(staging.wal_dir.clone(), owner.mark(), salt)
-        },
-        pages: StoreOptions::new(staging.data_dir.join(PAGE_FILE_NAME), owner.mark()),
-        cluster_id: owner.cluster_id,
-        member_id: owner.member_id,
-        bootstrap: owner.members,
-        keep_bytes: 0,
-    };
-    let recovered = recovery::recover(disk, &options, &mut Clock::default().tell());
+    let options =
+        recovery_options(config, &staging.data_dir, &staging.wal_dir, (owner.cluster_id, owner.member_id));
+    let options = RecoveryOptions { bootstrap: owner.members, ..options };
+    let recovered = recovery::recover(disk, &options, &mut clock());
     let Recovered { mut wal, store, .. } =
         recovered.map_err(|error| Failure::new(FAILED, error.to_string()))?;
     // a log that names the page file's root is refused without it
     let durable = store.durable();
     wal.set_checkpoint(durable.tx, durable.applied);
     let sequence = wal.append(NewBatch { hard_state: FIRST_HARD_STATE, entries: Vec::new() });
-    let mut clock = Clock::default();
+    let mut clock = clock();
     let mut completions = Vec::new();
     while wal.durable() < sequence {
-        wal.step(disk, clock.now()).map_err(failed)?;
+        wal.step(disk, clock()).map_err(failed)?;
         if let Some(full) = wal.no_room() {
             return Err(failed(full));
         }
@@ -297,25 +265,8 @@ fn begin_log(disk: &mut dyn Disk, staging: &Staging, config: &Config, owner: Fir
         disk.poll(&mut completions);
         for completion in completions.drain(..) {
             // nothing but the log has anything under way
-            let _ = wal.complete(completion, clock.now());
+            let _ = wal.complete(completion, clock());
         }
     }
     Ok(())
-}
-
-/// Time for state machines that are stepped until they are done: it only has to pass.
-#[derive(Default)]
-pub(super) struct Clock {
-    now: Micros,
-}
-
-impl Clock {
-    fn now(&mut self) -> Micros {
-        self.now += CLOCK_STEP_US;
-        self.now
-    }
-
-    pub(super) fn tell(mut self) -> impl FnMut() -> Micros {
-        move || self.now()
-    }
 }

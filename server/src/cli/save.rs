@@ -6,24 +6,32 @@
 use super::args::{ArgumentKind, Arguments, Command, Flag};
 use super::calling::{Calling, HOW_TO_CALL};
 use super::part_file::PartFile;
-use super::progress::Progress;
 use super::{FAILED, Failure, INTERRUPTED, Outcome, one_word};
+use crate::progress::Progress;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use crate::rpc::SNAPSHOT_FORMAT;
 use std::path::Path;
 use std::process::ExitCode;
+use tonic::metadata::MetadataValue;
 
 pub(super) static COMMAND: Command = Command {
     usage: "coffer snapshot save <filename> [flags]",
     about: "Stores a member's snapshot to a given file",
-    flags: &[&ENDPOINTS, &DIAL_TIMEOUT, &COMMAND_TIMEOUT],
+    flags: &[&ENDPOINTS, &FORMAT, &DIAL_TIMEOUT, &COMMAND_TIMEOUT],
     also: &HOW_TO_CALL,
     variables: Some("ETCDCTL_"),
 };
 
 static ENDPOINTS: Flag =
     Flag::new("endpoints", ArgumentKind::Text, "127.0.0.1:2379", "the member's gRPC endpoint");
-static DIAL_TIMEOUT: Flag =
+static FORMAT: Flag = Flag::new(
+    "format",
+    ArgumentKind::Text,
+    "coffer",
+    "coffer: its own pages, the fastest; etcd: what etcdutl restores, too",
+);
+pub(super) static DIAL_TIMEOUT: Flag =
     Flag::new("dial-timeout", ArgumentKind::Duration, "2s", "dial timeout for client connections");
 static COMMAND_TIMEOUT: Flag =
     Flag::new("command-timeout", ArgumentKind::Duration, "0s", "timeout of the whole command; 0: none");
@@ -32,6 +40,8 @@ static COMMAND_TIMEOUT: Flag =
 pub(super) fn run(arguments: &Arguments) -> Outcome {
     let file = one_word(arguments, "snapshot save expects one argument <filename>")?;
     let endpoint = one_endpoint(arguments.text("endpoints"))?;
+    let format = ["coffer", "etcd"].into_iter().find(|format| *format == arguments.text("format"));
+    let format = format.ok_or_else(|| Failure::new(FAILED, "--format is coffer or etcd"))?;
     let calling = Calling::new(arguments)?;
     let url = calling.url(endpoint)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -40,7 +50,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     let saved = runtime.block_on(async {
         let progress = Progress::begin("saving");
         let mut tell = |done, total| progress.set(done, total);
-        let save = save(&calling, &url, Path::new(file), &mut tell);
+        let save = save(&calling, &url, format, Path::new(file), &mut tell);
         match limit {
             Some(limit) => tokio::time::timeout(limit, save)
                 .await
@@ -75,13 +85,16 @@ fn one_endpoint(endpoints: &str) -> Result<&str, Failure> {
 async fn save(
     calling: &Calling,
     url: &str,
+    format: &'static str,
     path: &Path,
     progress: &mut (dyn FnMut(u64, u64) + Send),
 ) -> Result<String, Failure> {
     let channel = calling.connect(url).await.map_err(interrupted)?;
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
     let refused = |status: tonic::Status| interrupted(calling.status_text(&status));
-    let mut stream = client.snapshot(pb::SnapshotRequest {}).await.map_err(refused)?.into_inner();
+    let mut request = tonic::Request::new(pb::SnapshotRequest {});
+    request.metadata_mut().insert(SNAPSHOT_FORMAT, MetadataValue::from_static(format));
+    let mut stream = client.snapshot(request).await.map_err(refused)?.into_inner();
     let mut part = PartFile::create(path).map_err(interrupted)?;
     let mut version = String::new();
     while let Some(response) = stream.message().await.map_err(refused)? {

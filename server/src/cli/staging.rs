@@ -4,8 +4,7 @@
 //! last: what has its name is whole.
 
 use super::{FAILED, Failure};
-use crate::config::Config;
-use crate::member::directory::{PAGE_FILE_NAME, WAL_DIR_NAME};
+use crate::member::directory::WAL_DIR_NAME;
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path, PathBuf};
@@ -22,11 +21,11 @@ pub(super) struct Places {
 }
 
 impl Places {
-    pub(super) fn of(config: &Config) -> Result<Places, Failure> {
+    pub(super) fn of(given_data: &Path, given_wal: Option<&Path>) -> Result<Places, Failure> {
         let refused = |text: String| Err(Failure::new(FAILED, text));
         let quoted = |path: &Path| format!("{:?}", path.display().to_string());
-        let data_dir = resolved(&config.data_dir)?;
-        let wal_dir = config.wal_dir.as_deref().map(resolved).transpose()?;
+        let data_dir = resolved(given_data)?;
+        let wal_dir = given_wal.map(resolved).transpose()?;
         if let Some(wal_dir) = &wal_dir {
             // either is made and named as a whole, which takes that neither is a part of the other
             if wal_dir.starts_with(&data_dir) {
@@ -38,9 +37,9 @@ impl Places {
             }
         }
         if !is_free(&data_dir) {
-            return refused(format!("data-dir {} not empty or could not be read", quoted(&config.data_dir)));
+            return refused(format!("data-dir {} not empty or could not be read", quoted(given_data)));
         }
-        match (wal_dir, &config.wal_dir) {
+        match (wal_dir, given_wal) {
             (Some(wal_dir), Some(given)) if wal_dir.exists() => {
                 refused(format!("wal-dir {} exists", quoted(given)))
             }
@@ -105,7 +104,12 @@ impl Staging {
     pub(super) fn finish(self, places: &Places) -> Result<(), Failure> {
         sync(&self.data_dir)?;
         if places.data_dir.exists() {
-            rename(&self.data_dir.join(PAGE_FILE_NAME), &places.data_dir.join(PAGE_FILE_NAME))?;
+            let names = std::fs::read_dir(&self.data_dir)
+                .and_then(|names| names.map(|name| Ok(name?.file_name())).collect());
+            let names: Vec<_> = names.map_err(|error| io_failure("list", &self.data_dir, &error))?;
+            for name in names.iter().filter(|name| *name != WAL_DIR_NAME) {
+                rename(&self.data_dir.join(name), &places.data_dir.join(name))?;
+            }
         } else {
             rename(&self.data_dir, &places.data_dir)?;
         }

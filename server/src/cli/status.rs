@@ -3,9 +3,9 @@
 use super::args::{ArgumentKind, Arguments, Command, Flag};
 use super::part_file::{CHECKSUM_BYTES, SECTOR_BYTES, go_list};
 use super::print::{Form, Status};
-use super::progress::Progress;
 use super::{FAILED, Failure, Outcome, one_word};
 use crate::etcd::{Database, Summary, bolt};
+use crate::progress::Progress;
 use aws_lc_rs::digest::{Context, SHA256};
 use coffer_engine::check::check_reached;
 use coffer_engine::disk::{self, Disk, DiskIo};

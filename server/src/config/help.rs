@@ -25,6 +25,8 @@ Commands:
   coffer member [command]   Show and change the members of a running cluster
   coffer auth recover       Give root a new password, as the owner of a member's data
   coffer check              Check a data directory that no member is using
+  coffer import, export     Make coffer's data directory of etcd's, and the reverse
+  coffer migrate            Keep one running cluster in step with another
   coffer version            Print the version
   coffer help [command]     Print this, or what a command takes
 ";

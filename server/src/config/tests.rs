@@ -385,7 +385,6 @@ fn what_would_weaken_security_durability_or_membership_is_refused() {
         "--discovery-token=a",
         "--discovery-endpoints=a",
         "--discovery-srv=a",
-        "--force-new-cluster",
         "--proxy=on",
     ] {
         let failure = failure(line);
@@ -701,7 +700,6 @@ fn files_that_cannot_be_run_are_refused() {
             "peer-transport-security:\n  allowed-cns: [a, b]\n  allowed-hostnames: [c]\n",
             "(cns=[\"a\", \"b\"]",
         ),
-        ("force-new-cluster: true\n", "--force-new-cluster=true cannot be honoured"),
         ("discovery-config:\n  token: t\n", "--discovery-token=t cannot be honoured"),
         ("discovery-config:\n  client:\n    endpoints: [a]\n", "--discovery-endpoints=a cannot be honoured"),
         ("watch-progress-notify-interval: 10m\n", "write 600000000000 for 10m"),

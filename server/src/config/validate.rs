@@ -89,6 +89,10 @@ pub(super) fn config(mut settings: Settings, origin: Origin) -> Result<Config, F
         wal_dir: Some(settings.raw("wal-dir")).filter(|dir| !dir.is_empty()).map(PathBuf::from),
         snapshot_count: settings.unsigned("snapshot-count"),
         snapshot_catchup_entries: settings.unsigned("snapshot-catchup-entries"),
+        force_new_cluster: settings.boolean("force-new-cluster"),
+        force_new_cluster_bump: i64::try_from(settings.unsigned("force-new-cluster-bump-amount"))
+            .ok()
+            .filter(|by| *by > 0),
         joins: settings.raw("initial-cluster-state") == "existing",
         corrupt_check_time: duration(&settings, "corrupt-check-time")?,
         compact_hash_check_time: duration(&settings, "compact-hash-check-time")?,
@@ -421,6 +425,14 @@ fn data_dir(settings: &mut Settings, name: &str) -> PathBuf {
         message: "'data-dir' was empty; using default".to_owned(),
         fields: vec![("data-dir", default.clone())],
     });
+    let etcds = format!("{name}.etcd");
+    if PathBuf::from(&etcds).is_dir() {
+        settings.notes.push(Note {
+            level: NoteLevel::Warn,
+            message: "etcd's default directory is here, and is not used; name it with --data-dir to have it imported".to_owned(),
+            fields: vec![("found", etcds)],
+        });
+    }
     PathBuf::from(default)
 }
 

@@ -16,18 +16,18 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-const MAGIC: u32 = 0xed0c_daed;
-const VERSION: u32 = 2;
-const PAGE_HEADER_BYTES: usize = 16;
-const ELEMENT_BYTES: usize = 16;
+pub(super) const MAGIC: u32 = 0xed0c_daed;
+pub(super) const VERSION: u32 = 2;
+pub(super) const PAGE_HEADER_BYTES: usize = 16;
+pub(super) const ELEMENT_BYTES: usize = 16;
 /// Bytes of a meta before its checksum.
 const META_BYTES: usize = 56;
-const BRANCH: u16 = 1;
-const LEAF: u16 = 2;
+pub(super) const BRANCH: u16 = 1;
+pub(super) const LEAF: u16 = 2;
 /// Flag of an element: its value is a bucket.
-const BUCKET: u32 = 1;
+pub(super) const BUCKET: u32 = 1;
 /// A bucket's value: the page of its root, 0 if that follows; a number.
-const BUCKET_HEADER_BYTES: usize = 16;
+pub(super) const BUCKET_HEADER_BYTES: usize = 16;
 /// Page sizes there can be, as powers of two.
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 10..=25;
 /// Pages from a root to a leaf: each has two children and more.
@@ -38,12 +38,14 @@ type Read = Box<dyn Fn(&mut [u8], u64) -> io::Result<()>>;
 
 /// An open file.
 pub(crate) struct Bolt {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     read: Read,
     page_bytes: u64,
     /// Pages that are or were in use.
     end: u64,
     root: u64,
+    /// Rises with each change.
+    pub(super) tx: u64,
 }
 
 /// Where a bucket's keys begin.
@@ -62,7 +64,7 @@ pub(crate) struct Item {
     pub(crate) value: Bytes,
     is_bucket: bool,
     /// Of the value in the file.
-    offset: u64,
+    pub(super) offset: u64,
 }
 
 /// What a meta says.
@@ -120,14 +122,14 @@ impl Bolt {
         };
         let newest = [first, second].into_iter().flatten().max_by_key(|meta| meta.tx);
         let corrupt = |expected, found| Fault::Corrupt { path: path.to_owned(), offset: 0, expected, found };
-        let Some(Meta { page_bytes, root, end, .. }) = newest else {
+        let Some(Meta { page_bytes, root, end, tx }) = newest else {
             return Err(corrupt("etcd's database".to_owned(), "no whole beginning of one".to_owned()));
         };
         if length / page_bytes < end {
             let expected = format!("{end} pages of {page_bytes} bytes");
             return Err(corrupt(expected, format!("a file of {length} bytes: was it cut short?")));
         }
-        Ok(Bolt { path: path.to_owned(), read, page_bytes, end, root })
+        Ok(Bolt { path: path.to_owned(), read, page_bytes, end, root, tx })
     }
 
     /// Bytes of all pages, without what stands behind them.
@@ -174,7 +176,7 @@ impl Bolt {
 
     /// Goes through a bucket.
     pub(crate) fn walk(&self, bucket: Bucket) -> Cursor<'_> {
-        Cursor { bolt: self, begin: Some(bucket), pages: Vec::new(), last: None }
+        Cursor { bolt: self, begin: Some(bucket), pages: Vec::new(), last: None, from: Vec::new() }
     }
 
     /// An item's value is not what it should be.
@@ -191,18 +193,23 @@ impl Bolt {
         }
     }
 
+    pub(super) fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<(), Fault> {
+        (self.read)(bytes, offset).map_err(|source| Fault::Io {
+            operation: "read",
+            path: self.path.clone(),
+            offset,
+            source,
+        })
+    }
+
     /// Reads a page with what overflows from it.
     fn page(&self, id: u64) -> Result<Page, Fault> {
         let offset = id.saturating_mul(self.page_bytes);
-        let read = |bytes: &mut [u8]| {
-            let failed = |source| Fault::Io { operation: "read", path: self.path.clone(), offset, source };
-            (self.read)(bytes, offset).map_err(failed)
-        };
         if !(2..self.end).contains(&id) {
             return Err(self.corrupt(offset, "a page of the file", &format!("page {id} of {}", self.end)));
         }
         let mut header = [0; PAGE_HEADER_BYTES];
-        read(&mut header)?;
+        self.read_at(&mut header, offset)?;
         let (said, overflow) = ((&header[..]).get_u64_le(), (&header[12..]).get_u32_le());
         if said != id || u64::from(overflow) >= self.end - id {
             return Err(self.corrupt(
@@ -214,7 +221,7 @@ impl Bolt {
         let bytes = usize::try_from((u64::from(overflow) + 1) * self.page_bytes);
         let mut bytes =
             vec![0; bytes.map_err(|_| self.corrupt(offset, "a page", "more than fits into memory"))?];
-        read(&mut bytes)?;
+        self.read_at(&mut bytes, offset)?;
         Page::new(bytes.into(), offset)
             .ok_or_else(|| self.corrupt(offset, "a branch or a leaf", "another page"))
     }
@@ -259,7 +266,18 @@ impl Page {
         let (flags, count) = (fields.get_u16_le(), usize::from(fields.get_u16_le()));
         let is_whole = bytes.len() >= PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
         let is_leaf = flags == LEAF;
-        (is_whole && (is_leaf || flags == BRANCH)).then_some(Page { bytes, offset, is_leaf, count, next: 0 })
+        // the first key stands right behind the elements: else their count is wrong
+        let place =
+            bytes.get(PAGE_HEADER_BYTES + if is_leaf { 4 } else { 0 }..).and_then(<[u8]>::first_chunk);
+        let is_counted = count == 0
+            || place.is_some_and(|place| u32::from_le_bytes(*place) as usize == count * ELEMENT_BYTES);
+        (is_whole && is_counted && (is_leaf || flags == BRANCH)).then_some(Page {
+            bytes,
+            offset,
+            is_leaf,
+            count,
+            next: 0,
+        })
     }
 
     /// The bytes that an element names: so many, so far behind its own beginning.
@@ -269,22 +287,24 @@ impl Page {
         (end <= self.bytes.len()).then(|| self.bytes.slice(begin..end))
     }
 
-    /// The next child of a branch, with its first key.
-    fn child(&mut self) -> Option<(Bytes, u64)> {
-        let begin = PAGE_HEADER_BYTES + self.next * ELEMENT_BYTES;
+    fn first_key(&self) -> Option<Bytes> {
+        if self.is_leaf { self.item(0).map(|item| item.key) } else { self.child(0).map(|child| child.0) }
+    }
+
+    /// A child of a branch, with its first key.
+    fn child(&self, number: usize) -> Option<(Bytes, u64)> {
+        let begin = PAGE_HEADER_BYTES + number * ELEMENT_BYTES;
         let mut element = self.bytes.get(begin..begin + ELEMENT_BYTES)?;
         let (place, length, page) = (element.get_u32_le(), element.get_u32_le(), element.get_u64_le());
-        self.next += 1;
         Some((self.slice(begin, place.into(), length)?, page))
     }
 
-    /// The next item of a leaf.
-    fn item(&mut self) -> Option<Item> {
-        let begin = PAGE_HEADER_BYTES + self.next * ELEMENT_BYTES;
+    /// An item of a leaf.
+    fn item(&self, number: usize) -> Option<Item> {
+        let begin = PAGE_HEADER_BYTES + number * ELEMENT_BYTES;
         let mut element = self.bytes.get(begin..begin + ELEMENT_BYTES)?;
         let (flags, place) = (element.get_u32_le(), u64::from(element.get_u32_le()));
         let (key, value) = (element.get_u32_le(), element.get_u32_le());
-        self.next += 1;
         let behind = place + u64::from(key);
         Some(Item {
             key: self.slice(begin, place, key)?,
@@ -302,9 +322,15 @@ pub(crate) struct Cursor<'a> {
     /// From the root to where it is.
     pages: Vec<Page>,
     last: Option<Bytes>,
+    from: Vec<u8>,
 }
 
 impl Cursor<'_> {
+    /// Begins with the leaf in which `key` would stand.
+    pub(crate) fn near(self, key: Vec<u8>) -> Self {
+        Cursor { from: key, ..self }
+    }
+
     /// The next item, `None` at the end.
     ///
     /// # Errors
@@ -327,20 +353,37 @@ impl Cursor<'_> {
             let (bolt, offset) = (self.bolt, page.offset);
             let corrupt = |expected| bolt.corrupt(offset, expected, "other bytes");
             if page.is_leaf {
-                let item = page.item().ok_or_else(|| corrupt("keys and values within their page"))?;
+                let item =
+                    page.item(page.next).ok_or_else(|| corrupt("keys and values within their page"))?;
+                page.next += 1;
                 if self.last.as_ref().is_some_and(|last| *last >= item.key) {
                     return Err(corrupt("keys that rise"));
                 }
                 self.last = Some(item.key.clone());
                 return Ok(Some(item));
             }
-            let (_first, child) = page.child().ok_or_else(|| corrupt("keys within their page"))?;
+            let (first, child) = page.child(page.next).ok_or_else(|| corrupt("keys within their page"))?;
+            page.next += 1;
+            let is_passed = |(next, _): (Bytes, u64)| next <= self.from;
+            if self.last.is_none()
+                && !self.from.is_empty()
+                && page.next < page.count
+                && page.child(page.next).is_some_and(is_passed)
+            {
+                continue;
+            }
             if self.pages.len() == DEPTH_MAX {
                 return Err(corrupt("a tree with an end"));
             }
             let child = self.bolt.page(child)?;
             if child.count == 0 {
                 return Err(self.bolt.corrupt(child.offset, "a page that holds something", "an empty one"));
+            }
+            // a page that was freed, or never written, may look whole
+            if child.first_key().is_none_or(|key| key < first)
+                || self.last.as_ref().is_some_and(|last| *last >= first)
+            {
+                return Err(self.bolt.corrupt(child.offset, "the keys that its parent names", "others"));
             }
             self.pages.push(child);
         }
@@ -388,6 +431,19 @@ mod tests {
             assert_eq!(all(&bolt, name).unwrap(), Some(expected), "{name}");
         }
         assert_eq!(all(&bolt, "another").unwrap(), None);
+    }
+
+    #[test]
+    fn a_walk_begins_near_any_key_of_a_tree_of_any_size() {
+        for count in (1..200).chain([5_000]) {
+            let items = items(count, 230);
+            let bolt = Bolt::of_bytes(build(&[("some", items.clone())])).unwrap();
+            assert_eq!(all(&bolt, "some").unwrap().as_ref(), Some(&items));
+            for (key, _) in items.iter().step_by(7) {
+                let mut walk = bolt.walk(bolt.bucket(b"some").unwrap().unwrap()).near(key.clone());
+                assert!((0..8).any(|_| walk.next().unwrap().unwrap().key == *key), "{key:?} of {count}");
+            }
+        }
     }
 
     #[test]

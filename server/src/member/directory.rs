@@ -8,13 +8,18 @@
 //!   wal/             0700, the log's segments (or wherever --wal-dir says; then with a lock of its own)
 //! ```
 //!
-//! Rules kept here: one process at a time, told by the system's lock and so never stale after a crash; etcd's own data
-//! are never touched, not even by making a file beside them.
+//! Rules kept here: one process at a time, told by the system's lock and so never stale after a crash; none while etcd
+//! could start there, too (`moving`).
 
 use super::advice::io_step;
 use crate::config::Config;
+use crate::etcd::directory as etcd;
+use coffer_engine::store::StoreOptions;
+use coffer_engine::wal::WalOptions;
+use coffer_raftlog::recovery::{RecoveryOptions, owner};
 use std::fmt;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -51,9 +56,7 @@ impl fmt::Display for Refusal {
         match self {
             Refusal::Etcd(path) => write!(
                 f,
-                "{} holds the data of an etcd member (member/wal, member/snap), which coffer cannot read; \
-                 they were left untouched. Start coffer with another --data-dir and copy the keys over a client, \
-                 for example with 'etcdctl make-mirror'",
+                "{} holds the data of an etcd member, which have to be imported first",
                 path.display()
             ),
             Refusal::InUse(path) => {
@@ -137,7 +140,25 @@ impl DataDirectory {
     }
 }
 
-fn wal_of(config: &Config) -> PathBuf {
+/// How the files of a member are opened while it does not run.
+pub(crate) fn recovery_options(
+    config: &Config,
+    data_dir: &Path,
+    wal_dir: &Path,
+    (cluster_id, member_id): (u64, u64),
+) -> RecoveryOptions {
+    let mark = owner(cluster_id, member_id);
+    let wal = WalOptions {
+        segment_bytes_min: config.wal_segment_bytes_min,
+        segment_bytes_max: config.wal_segment_bytes_max,
+        ..WalOptions::new(wal_dir.to_owned(), mark, RandomState::new().hash_one(member_id))
+    };
+    let pages = StoreOptions::new(data_dir.join(PAGE_FILE_NAME), mark);
+    RecoveryOptions { wal, pages, cluster_id, member_id, bootstrap: Vec::new(), keep_bytes: 0 }
+}
+
+/// Where the log lies.
+pub(crate) fn wal_of(config: &Config) -> PathBuf {
     config.wal_dir.clone().unwrap_or_else(|| config.data_dir.join(WAL_DIR_NAME))
 }
 
@@ -148,12 +169,11 @@ pub fn is_same(left: &Path, right: &Path) -> bool {
 }
 
 fn holds_etcd(path: &Path) -> bool {
-    let member = path.join("member");
-    member.join("wal").exists() || member.join("snap").exists()
+    etcd::is_one(&path.join(etcd::MEMBER_NAME))
 }
 
 /// Makes a directory, and those above it, for this user alone. One that is there keeps its mode, as with etcd.
-fn make(path: &Path) -> Result<(), Refusal> {
+pub(crate) fn make(path: &Path) -> Result<(), Refusal> {
     let io = |operation| {
         let path = path.to_owned();
         move |source| Refusal::Io { operation, path, source }

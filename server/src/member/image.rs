@@ -5,7 +5,8 @@
 use super::inbox::unavailable;
 use crate::peers::{Body, HttpAnswer, Request};
 use crate::rpc::{
-    GENTLY, IMAGE, IMAGE_OFFSET, IMAGE_PACE, IMAGE_SUM, NO_SUM, PartOfSnapshot, snapshot_stream,
+    GENTLY, IMAGE, IMAGE_OFFSET, IMAGE_PACE, IMAGE_SUM, NO_SUM, PartOfSnapshot, WantedSnapshot,
+    snapshot_stream,
 };
 use crate::serving::Serving;
 use bytes::Bytes;
@@ -75,7 +76,8 @@ impl Pace {
 }
 
 pub(super) async fn send(serving: Arc<Serving>, asked: Asked) -> HttpAnswer {
-    let sent = match snapshot_stream(Arc::clone(&serving.shared), Some(asked.part)).await {
+    let sent = match snapshot_stream(Arc::clone(&serving.shared), WantedSnapshot::ByMember(asked.part)).await
+    {
         Ok(sent) => sent,
         Err(status) => return unavailable(status.message()),
     };

@@ -5,6 +5,8 @@ use super::image;
 use super::threads::Tasks;
 use crate::comparing::{self, Told};
 use crate::config::ETCD_CLUSTER_VERSION;
+use crate::etcd::members::json_of;
+use crate::moving::choosing::{self, Offer};
 use crate::peers::{HttpAnswer, Inbox, Request};
 use crate::portions::users;
 use crate::proto::etcdserverpb as pb;
@@ -16,6 +18,7 @@ use bytes::Bytes;
 use coffer_engine::command::Member;
 use coffer_raftlog::node::Node;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, mpsc};
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -24,6 +27,8 @@ const JSON: &str = "application/json";
 /// Hands to the node what other members send.
 pub(super) struct ToNode {
     pub(super) node: Node,
+    /// Members that this one has left without their consent.
+    pub(super) left: BTreeSet<u64>,
     /// Once there are serving threads.
     pub(super) tasks: OnceLock<Tasks>,
 }
@@ -46,7 +51,7 @@ impl Inbox for ToNode {
 
     /// The index first: members are then those of that entry or a later one. No id comes back once it is gone.
     fn has_removed(&self, member: u64, applied: u64) -> bool {
-        self.node.status().applied >= applied
+        (self.node.status().applied >= applied || self.left.contains(&member))
             && self.node.reader().members().iter().all(|known| known.id != member)
     }
 
@@ -57,8 +62,15 @@ impl Inbox for ToNode {
     /// What etcd tells on this port to whoever asks for versions, members and hashes; and this member's state.
     fn request(&self, request: &Request) -> HttpAnswer {
         let path = request.target.split('?').next().unwrap_or_default();
-        let known =
-            ["/version", "/members", comparing::TARGET, portions::TARGET, users::TARGET, fetching::TARGET];
+        let known = [
+            "/version",
+            "/members",
+            comparing::TARGET,
+            portions::TARGET,
+            users::TARGET,
+            fetching::TARGET,
+            choosing::TARGET,
+        ];
         if !known.contains(&path) {
             return HttpAnswer::not_found();
         }
@@ -72,6 +84,13 @@ impl Inbox for ToNode {
                 HttpAnswer::text("200 OK", JSON, version)
             }
             "/members" => HttpAnswer::text("200 OK", JSON, members_body(&reader.members())),
+            choosing::TARGET => {
+                let (cluster, at, runs) =
+                    (reader.cluster_id(), reader.position(), self.tasks.get().is_some());
+                let offer =
+                    Offer { cluster, commit: at.applied, revision: at.revision, runs, ..Offer::default() };
+                HttpAnswer::text("200 OK", JSON, json!(offer).to_string())
+            }
             comparing::TARGET => {
                 let revision =
                     request.query("revision").and_then(|revision| revision.parse().ok()).unwrap_or(0);
@@ -129,20 +148,7 @@ async fn hash(serving: Arc<Serving>, revision: i64) -> HttpAnswer {
 }
 
 fn members_body(members: &[Member]) -> String {
-    let told = members.iter().map(|member| {
-        let mut told = json!({ "id": member.id, "peerURLs": member.peer_urls });
-        if member.is_learner {
-            told["isLearner"] = json!(true);
-        }
-        if !member.name.is_empty() {
-            told["name"] = json!(member.name);
-        }
-        if !member.client_urls.is_empty() {
-            told["clientURLs"] = json!(member.client_urls);
-        }
-        told
-    });
-    format!("{}\n", told.collect::<serde_json::Value>())
+    format!("{}\n", members.iter().map(json_of).collect::<serde_json::Value>())
 }
 
 #[cfg(test)]
@@ -155,7 +161,8 @@ mod tests {
     fn whoever_asks_before_anybody_serves_is_told_so_at_once() {
         let directory = tempfile::tempdir().unwrap();
         let member = member(&directory.path().join("data"), &[]);
-        let early = ToNode { node: member.shared().node.clone(), tasks: OnceLock::new() };
+        let early =
+            ToNode { node: member.shared().node.clone(), left: BTreeSet::new(), tasks: OnceLock::new() };
         let (told, answer) = mpsc::channel();
         std::thread::spawn(move || {
             let request = Request::read(b"GET /members/users?applied=0 HTTP/1.1\r\n\r\n");

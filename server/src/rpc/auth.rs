@@ -3,6 +3,7 @@
 use super::header::header_now;
 use super::identity::{By, TOKEN_LETTERS, hash};
 use super::status::Error;
+use super::wire::{permission, permission_kind};
 use crate::propose::change_auth;
 use crate::proto::authpb;
 use crate::proto::etcdserverpb as pb;
@@ -119,15 +120,6 @@ fn changed(change: &AuthChange) -> String {
         AuthChange::Token { user, .. } => format!("token for user {user:?}"),
         AuthChange::Recover { .. } => "password of root, by whoever owns the data".to_owned(),
     }
-}
-
-fn permission(((key, range_end), kind): (&(bytes::Bytes, bytes::Bytes), &Kind)) -> authpb::Permission {
-    let perm_type = match kind {
-        Kind::Read => authpb::permission::Type::Read,
-        Kind::Write => authpb::permission::Type::Write,
-        Kind::ReadWrite => authpb::permission::Type::Readwrite,
-    };
-    authpb::Permission { perm_type: perm_type.into(), key: key.clone(), range_end: range_end.clone() }
 }
 
 /// All keys, which the role root has without being given them.
@@ -296,11 +288,7 @@ impl Auth for AuthService {
         let (_, extensions, request) = request.into_parts();
         let bytes = request.encoded_len();
         let permission = request.perm.ok_or(Error::PermissionNotGiven)?;
-        let kind = match permission.perm_type() {
-            authpb::permission::Type::Read => Kind::Read,
-            authpb::permission::Type::Write => Kind::Write,
-            authpb::permission::Type::Readwrite => Kind::ReadWrite,
-        };
+        let kind = permission_kind(&permission);
         let authpb::Permission { key, range_end, .. } = permission;
         if !is_fit(&key, &range_end) {
             return Err(Status::invalid_argument(

@@ -193,10 +193,15 @@ impl Maintenance for MaintenanceService {
 
     async fn snapshot(
         &self,
-        _: Request<pb::SnapshotRequest>,
+        request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let shared = Arc::clone(&self.serving.shared);
-        let sent = snapshot::stream(Arc::clone(&shared), None).await?;
+        let wanted = match request.metadata().get(snapshot::FORMAT).map(|format| format.as_bytes()) {
+            None | Some(b"etcd") => snapshot::Wanted::Etcds,
+            Some(b"coffer") => snapshot::Wanted::Own,
+            Some(_) => return Err(Status::invalid_argument("coffer: a snapshot's format is coffer or etcd")),
+        };
+        let sent = snapshot::stream(Arc::clone(&shared), wanted).await?;
         Ok(Response::new(until_stopped(&shared, sent.stream).boxed()))
     }
 

@@ -47,8 +47,8 @@ use crate::serving::Shared;
 use futures_util::{Stream, StreamExt as _};
 pub(crate) use maintenance::{HASHES_MAX, MaintenanceService};
 pub(crate) use snapshot::{
-    GENTLY, IMAGE, IMAGE_OFFSET, IMAGE_PACE, IMAGE_SUM, NO_SUM, Part as PartOfSnapshot,
-    Places as SnapshotPlaces, stream as snapshot_stream,
+    FORMAT as SNAPSHOT_FORMAT, GENTLY, IMAGE, IMAGE_OFFSET, IMAGE_PACE, IMAGE_SUM, NO_SUM,
+    Part as PartOfSnapshot, Places as SnapshotPlaces, Wanted as WantedSnapshot, stream as snapshot_stream,
 };
 use status::Error;
 use std::sync::Arc;

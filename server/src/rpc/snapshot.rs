@@ -1,4 +1,5 @@
-//! Maintenance.Snapshot: an image of the store, framed as etcd frames its database.
+//! Maintenance.Snapshot: an image of the store, framed as etcd frames its database. A client gets such a database, unless it asks for
+//! coffer's own form.
 //!
 //! ```text
 //! checkpoint of what was applied when the request came > durable root pinned > 32 KiB, 32 KiB, ... > SHA-256 of them all
@@ -12,6 +13,7 @@
 //! a client that goes away lets the root go at once.
 
 mod held;
+mod source;
 
 use super::status::Error;
 use crate::config::ETCD_CLUSTER_VERSION;
@@ -23,11 +25,14 @@ use coffer_engine::error::{Fault, ReadError};
 use futures_util::{Stream, stream};
 pub(crate) use held::Places;
 use held::{Held, Root};
+use source::Source;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Status;
 
+/// Header of a client: `coffer` or `etcd`.
+pub(crate) const FORMAT: &str = "coffer-snapshot-format";
 /// Header of a member that fetches: the name of the image that it has a part of, or anything else. The answer names the image that is
 /// sent.
 pub(crate) const IMAGE: &str = "coffer-image";
@@ -59,6 +64,16 @@ pub(crate) struct Part {
     pub(crate) is_summed: bool,
 }
 
+/// Which image, and for whom.
+pub(crate) enum Wanted {
+    /// A database of etcd.
+    Etcds,
+    /// coffer's pages.
+    Own,
+    /// The same for a member.
+    ByMember(Part),
+}
+
 /// An image on its way.
 pub(crate) struct Sent<S> {
     /// What it is called.
@@ -75,16 +90,19 @@ pub(crate) struct Sent<S> {
 /// and how much, and goes on with it if that is still held.
 pub(crate) async fn stream(
     shared: Arc<Shared>,
-    part: Option<Part>,
+    wanted: Wanted,
 ) -> Result<Sent<impl Stream<Item = Result<pb::SnapshotResponse, Status>> + Send + use<>>, Status> {
-    let held = part.as_ref().and_then(|part| Some((shared.snapshots.resumable(&part.name)?, part.offset)));
+    let held = match &wanted {
+        Wanted::ByMember(part) => shared.snapshots.resumable(&part.name).map(|held| (held, part.offset)),
+        Wanted::Etcds | Wanted::Own => None,
+    };
     let resumed = match held {
         Some((held, offset)) => Sending::resume(Arc::clone(&shared), held, offset).await,
         None => None,
     };
     let sending = match resumed {
         Some(sending) => sending,
-        None => Sending::begin(shared, part).await?,
+        None => Sending::begin(shared, wanted).await?,
     };
     Ok(Sent {
         name: sending.held.name.clone(),
@@ -148,20 +166,22 @@ struct Sending {
 }
 
 impl Sending {
-    /// For a member if it tells what it has, and how it wants the rest.
-    async fn begin(shared: Arc<Shared>, member: Option<Part>) -> Result<Sending, Status> {
-        let (is_resumable, is_summed) = (member.is_some(), member.is_none_or(|part| part.is_summed));
+    async fn begin(shared: Arc<Shared>, wanted: Wanted) -> Result<Sending, Status> {
+        let (is_resumable, is_summed) = match &wanted {
+            Wanted::ByMember(part) => (true, part.is_summed),
+            Wanted::Etcds | Wanted::Own => (false, true),
+        };
         let place = shared.snapshots.take()?;
         make_durable(&shared).await?;
         let reader = shared.reader().clone();
         let begun = tokio::task::spawn_blocking(move || {
-            reader.snapshot(ETCD_CLUSTER_VERSION).map(|reader| Root::new(reader, place, is_summed))
+            Source::begin(reader, &wanted).map(|reader| Root::new(reader, place, is_summed))
         });
         let root = begun.await.map_err(|_| cut_short())?.map_err(|fault| fault_status(&shared, fault))?;
         let total = root.reader.image_bytes();
         tracing::info!(
             "total-bytes" = total,
-            revision = root.reader.head().standing.revision,
+            revision = root.reader.revision(),
             "storage-version" = ETCD_CLUSTER_VERSION,
             "sending database snapshot to client"
         );

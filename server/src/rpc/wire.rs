@@ -4,12 +4,14 @@
 //! is met with an error, not a panic. Keys and values are shared, never copied.
 
 use super::status::Error;
+use crate::proto::authpb;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response as OpReply;
 use crate::proto::mvccpb;
 use bytes::{Bytes, BytesMut};
+use coffer_engine::auth::Kind;
 use coffer_engine::command::encoding::TXN_LEVELS_MAX;
 use coffer_engine::command::{
     AlarmAction, AlarmKind, AlarmMember, AlarmRequest, Compare, CompareResult, CompareTarget,
@@ -152,6 +154,41 @@ pub(crate) fn alarm(request: pb::AlarmRequest) -> Option<AlarmRequest> {
         pb::AlarmType::Corrupt => AlarmKind::Corrupt,
     };
     Some(AlarmRequest { action, member_id: request.member_id, alarm })
+}
+
+/// What a role allows.
+pub(crate) fn permission(((key, range_end), kind): (&(Bytes, Bytes), &Kind)) -> authpb::Permission {
+    let perm_type = match kind {
+        Kind::Read => authpb::permission::Type::Read,
+        Kind::Write => authpb::permission::Type::Write,
+        Kind::ReadWrite => authpb::permission::Type::Readwrite,
+    };
+    authpb::Permission { perm_type: perm_type.into(), key: key.clone(), range_end: range_end.clone() }
+}
+
+/// What a permission is for.
+pub(crate) fn permission_kind(permission: &authpb::Permission) -> Kind {
+    match permission.perm_type() {
+        authpb::permission::Type::Read => Kind::Read,
+        authpb::permission::Type::Write => Kind::Write,
+        authpb::permission::Type::Readwrite => Kind::ReadWrite,
+    }
+}
+
+/// The operation of a txn that makes this version, or deletes its key.
+pub(crate) fn change(
+    mvccpb::KeyValue { key, value, lease, .. }: mvccpb::KeyValue,
+    deletes: bool,
+) -> pb::RequestOp {
+    let request = match deletes {
+        true => {
+            pb::request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })
+        }
+        false => {
+            pb::request_op::Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
+        }
+    };
+    pb::RequestOp { request: Some(request) }
 }
 
 /// An alarm that is up.

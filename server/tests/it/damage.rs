@@ -2,7 +2,7 @@
 
 use crate::binary::{Process, SIGTERM, refused_start};
 use crate::check_cli::told;
-use crate::support::{Client, PATIENCE, bytes, range, run, soon, watch};
+use crate::support::{Client, PATIENCE, bytes, range, run, snapshot_as, soon, watch};
 use coffer_server::proto::etcdserverpb as pb;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -158,7 +158,13 @@ async fn ask_for_what_is_damaged(client: &mut Client, damaged: &[u64]) -> u64 {
     }))
     .await;
     assert_data_loss(&past.end().await, damaged);
-    let mut stream = client.maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+    let as_etcds = async {
+        let mut stream = client.maintenance.snapshot(pb::SnapshotRequest {}).await?.into_inner();
+        while stream.message().await?.is_some() {}
+        Ok(())
+    };
+    assert_data_loss(&soon(as_etcds).await.unwrap_err(), damaged);
+    let mut stream = client.maintenance.snapshot(snapshot_as("coffer")).await.unwrap().into_inner();
     let mut left = u64::MAX;
     let status = loop {
         match soon(stream.message()).await {
@@ -169,7 +175,7 @@ async fn ask_for_what_is_damaged(client: &mut Client, damaged: &[u64]) -> u64 {
     };
     assert!(left > 0, "what was sent is no whole image");
     assert_data_loss(&status, damaged);
-    7
+    8
 }
 
 async fn ask_for_the_rest(client: &mut Client) {

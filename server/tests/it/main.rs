@@ -22,6 +22,8 @@ mod lease;
 mod limits;
 mod maintenance;
 mod members_cli;
+mod migrate;
+mod moving;
 mod papers;
 mod released;
 mod repair;

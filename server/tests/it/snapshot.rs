@@ -1,6 +1,7 @@
 //! Maintenance.Snapshot: the framing etcd's clients rely on, an image of one moment, and what a stream may hold back.
 
-use crate::support::{Client, TestMember, range, refusal, run, soon};
+use crate::check_cli::told;
+use crate::support::{Client, TestMember, range, refusal, run, snapshot_as, soon};
 use aws_lc_rs::digest::{SHA256, digest};
 use coffer_engine::check::check_reached;
 use coffer_engine::disk::{DiskIo, open_disk};
@@ -43,7 +44,16 @@ async fn hash_kv(client: &mut Client, revision: i64) -> u32 {
 }
 
 /// Revision and HashKV of an image, all of it checked.
-fn look(path: &Path) -> (i64, u32) {
+fn look(path: &Path, format: &str) -> (i64, u32) {
+    if format == "etcd" {
+        let (code, _, said) =
+            told(path.parent().unwrap(), &["import", path.to_str().unwrap(), "--data-dir=data"]);
+        assert_eq!(code, 0, "{said}");
+        let mut member = TestMember::start_on(&path.with_file_name("data"), &[]).unwrap();
+        let hash = member.shared().reader().hash_kv(0).unwrap();
+        member.stop();
+        return (hash.hash_revision, hash.hash);
+    }
     let mut disk = open_disk(DiskIo::Sync).unwrap();
     let image = Image::open(disk.as_mut(), path).unwrap();
     image.check_pages(&mut |_, _| {}).unwrap();
@@ -55,6 +65,10 @@ fn look(path: &Path) -> (i64, u32) {
 
 #[test]
 fn a_stream_is_framed_as_etcds_and_holds_all_that_was_acknowledged() {
+    ["coffer", "etcd"].into_iter().for_each(is_framed);
+}
+
+fn is_framed(format: &str) {
     let mut member = TestMember::start(&[]);
     let directory = tempfile::tempdir().unwrap();
     run(async {
@@ -62,7 +76,7 @@ fn a_stream_is_framed_as_etcds_and_holds_all_that_was_acknowledged() {
         fill(&mut client, 50, 10_000).await;
         let revision = client.put("last", "of all").await;
         let expected = hash_kv(&mut client, revision).await;
-        let mut stream = begin(&mut client).await.unwrap();
+        let mut stream = soon(client.maintenance.snapshot(snapshot_as(format))).await.unwrap().into_inner();
         let Saved { image, messages } = rest(&mut stream).await.unwrap();
 
         let (image, sum) = image.split_at(image.len() - 32);
@@ -82,13 +96,17 @@ fn a_stream_is_framed_as_etcds_and_holds_all_that_was_acknowledged() {
 
         let path = directory.path().join("image");
         std::fs::write(&path, image).unwrap();
-        assert_eq!(look(&path), (revision, expected));
+        assert_eq!(look(&path, format), (revision, expected));
     });
     member.stop();
 }
 
 #[test]
 fn serving_goes_on_and_the_image_stays_at_its_moment() {
+    ["coffer", "etcd"].into_iter().for_each(stays);
+}
+
+fn stays(format: &str) {
     let mut member = TestMember::start(&[]);
     let directory = tempfile::tempdir().unwrap();
     run(async {
@@ -96,7 +114,7 @@ fn serving_goes_on_and_the_image_stays_at_its_moment() {
         fill(&mut client, 40, 200_000).await;
         let revision = client.put("last", "of the image").await;
         let expected = hash_kv(&mut client, revision).await;
-        let mut stream = begin(&mut client).await.unwrap();
+        let mut stream = soon(client.maintenance.snapshot(snapshot_as(format))).await.unwrap().into_inner();
         let first = soon(stream.message()).await.unwrap().unwrap();
         let total = first.remaining_bytes + first.blob.len() as u64;
         assert!(total > 8_000_000, "more than a client's windows hold: {total}");
@@ -108,7 +126,7 @@ fn serving_goes_on_and_the_image_stays_at_its_moment() {
         let Saved { image, .. } = rest(&mut stream).await.unwrap();
         let path = directory.path().join("image");
         std::fs::write(&path, [&first.blob[..], &image[..image.len() - 32]].concat()).unwrap();
-        assert_eq!(look(&path), (revision, expected));
+        assert_eq!(look(&path, format), (revision, expected));
     });
     member.stop();
 }
@@ -189,11 +207,15 @@ fn a_stream_that_was_ended_leaves_its_place_though_its_client_takes_nothing() {
 
 #[test]
 fn a_stream_that_lets_the_store_grow_too_much_is_ended_and_says_so() {
+    ["coffer", "etcd"].into_iter().for_each(is_ended_by_growth);
+}
+
+fn is_ended_by_growth(format: &str) {
     let mut member = TestMember::start(&["--snapshot-growth-bytes-max=100000"]);
     run(async {
         let mut client = member.client().await;
         fill(&mut client, 40, 200_000).await;
-        let mut stream = begin(&mut client).await.unwrap();
+        let mut stream = soon(client.maintenance.snapshot(snapshot_as(format))).await.unwrap().into_inner();
         soon(stream.message()).await.unwrap().unwrap();
         for round in 0..4 {
             fill(&mut client, 40, 100_000 + round).await;
@@ -208,15 +230,19 @@ fn a_stream_that_lets_the_store_grow_too_much_is_ended_and_says_so() {
 
 #[test]
 fn an_empty_store_has_an_image_too() {
+    ["coffer", "etcd"].into_iter().for_each(of_an_empty_store);
+}
+
+fn of_an_empty_store(format: &str) {
     let mut member = TestMember::start(&[]);
     let directory = tempfile::tempdir().unwrap();
     run(async {
         let mut client = member.client().await;
-        let mut stream = begin(&mut client).await.unwrap();
+        let mut stream = soon(client.maintenance.snapshot(snapshot_as(format))).await.unwrap().into_inner();
         let Saved { image, .. } = rest(&mut stream).await.unwrap();
         let path = directory.path().join("image");
         std::fs::write(&path, &image).unwrap();
-        assert_eq!(look(&path).0, 1);
+        assert_eq!(look(&path, format).0, 1);
     });
     member.stop();
 }

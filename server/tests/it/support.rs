@@ -294,3 +294,10 @@ pub(crate) fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, S
     let status = result.expect_err("it is refused");
     (status.code(), status.message().to_owned())
 }
+
+/// Asks for a snapshot in coffer's own form, or in etcd's.
+pub(crate) fn snapshot_as(format: &str) -> tonic::Request<pb::SnapshotRequest> {
+    let mut request = tonic::Request::new(pb::SnapshotRequest {});
+    request.metadata_mut().insert("coffer-snapshot-format", format.parse().unwrap());
+    request
+}

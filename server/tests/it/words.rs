@@ -155,10 +155,15 @@ const CASES: &[Case] = &[
         &["http://192.0.2.1:0", "this machine has no such address", "--listen-metrics-urls"],
     ),
     (
-        "they are etcd's data",
+        "etcd has data there, too",
         |data, _| fs::create_dir_all(data.join("member/wal")).unwrap(),
         &[],
-        &["default.coffer holds the data of an etcd member", "left untouched", "--data-dir", "make-mirror"],
+        &[
+            "default.coffer holds the data of an etcd member",
+            "left untouched",
+            "default.coffer/pages",
+            "move away",
+        ],
     ),
 ];
 

@@ -5,11 +5,12 @@
 //! goes back to the last mark before them, and the checksum with it. Marks are few, because no more than some megabytes are on their way.
 
 use super::cut_short;
+use super::source::Source;
 use crate::rpc::status::Error;
 use crate::serving::Shared;
 use aws_lc_rs::digest::{Context, SHA256};
 use coffer_engine::pager::Paged;
-use coffer_engine::snapshot::{Mark, SnapshotReader};
+use coffer_engine::snapshot::Mark;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
@@ -74,7 +75,7 @@ impl Places {
 
 /// The pinned root, and the place that is taken just as long as the root is held.
 pub(super) struct Root {
-    pub(super) reader: SnapshotReader,
+    pub(super) reader: Source,
     /// Of all that was read, if it is wanted.
     hash: Option<Context>,
     /// Where the last pieces began.
@@ -83,7 +84,7 @@ pub(super) struct Root {
 }
 
 impl Root {
-    pub(super) fn new(reader: SnapshotReader, place: OwnedSemaphorePermit, is_summed: bool) -> Root {
+    pub(super) fn new(reader: Source, place: OwnedSemaphorePermit, is_summed: bool) -> Root {
         let hash = is_summed.then(|| Context::new(&SHA256));
         Root { reader, hash, marks: VecDeque::new(), _place: place }
     }
@@ -97,9 +98,10 @@ impl Root {
         if self.marks.len() == MARKS_MAX {
             self.marks.pop_front();
         }
-        self.marks.push_back((self.reader.mark(), self.hash.clone()));
-        let mut bytes = Vec::with_capacity(bytes_max);
-        self.reader.read(&mut bytes, bytes_max)?;
+        if let Source::Own(reader) = &self.reader {
+            self.marks.push_back((reader.mark(), self.hash.clone()));
+        }
+        let bytes = self.reader.read(bytes_max)?;
         if let Some(hash) = &mut self.hash {
             hash.update(&bytes);
         }
@@ -108,13 +110,14 @@ impl Root {
 
     /// Goes back to the last mark at or before `offset`; what is to be passed over from there on.
     fn go_to(&mut self, offset: u64) -> Option<u64> {
-        let here = self.reader.mark().offset();
+        let Source::Own(reader) = &mut self.reader else { return None };
+        let here = reader.mark().offset();
         if offset == here {
             return Some(0);
         }
         while let Some((mark, hash)) = self.marks.pop_back() {
             if mark.offset() <= offset && offset < here {
-                self.reader.go_back(&mark);
+                reader.go_back(&mark);
                 self.hash = hash;
                 return Some(offset - mark.offset());
             }
@@ -165,7 +168,7 @@ pub(super) struct Resumed {
 impl Held {
     /// For stream 0.
     pub(super) fn new(root: Root) -> Arc<Held> {
-        let name = format!("{:x}-{:016x}", root.reader.head().tx, RandomState::new().hash_one(0));
+        let name = format!("{:x}-{:016x}", root.reader.revision(), RandomState::new().hash_one(0));
         let holding = Holding { state: State::Idle(Box::new(root)), stream: 0, waits_since: None };
         Arc::new(Held { name, holding: Mutex::new(holding) })
     }
