@@ -60,11 +60,11 @@ step_etcdctl() {
     scripts/etcdctl_session.sh
 }
 
-# A backup by etcd's own client while writes go on, restored and compared; and a snapshot of etcd.
+# A backup by etcd's own client while writes go on, restored and compared; and the ways from etcd and back.
 step_backup() {
     scripts/peers.sh etcd >"$work/peers.log" 2>&1 || { cat "$work/peers.log"; return 1; }
     scripts/backup.sh
-    scripts/from_etcd.sh
+    scripts/moving.sh
 }
 
 step_kubernetes() {
@@ -80,8 +80,10 @@ step_fuzz() {
     scripts/fuzz.sh --seconds 20
 }
 
+# The last step takes what is left of the hour, between one minute and seven.
 step_planted() {
-    scripts/planted.sh --sample
+    local left=$((3400 - SECONDS))
+    COFFER_SAMPLE_SECONDS=$((left < 60 ? 60 : left > 420 ? 420 : left)) scripts/planted.sh --sample
 }
 
 # The bench programs must build and run, and the report of a comparison must be whole; no figure is judged here.

@@ -39,9 +39,9 @@ ln -s "$etcd/etcdctl" "$etcd/etcdutl" "$work/bin/"
 cp -r "$tests/fixtures" "$work/fixtures"
 
 # What needs more than is there is left out by name:
-# - the JSON gateway, proxies, discovery, downgrades, locks by RPC, --force-new-cluster;
+# - the JSON gateway, proxies, discovery, downgrades, locks by RPC;
 # - failpoints inside the server, which skip themselves with etcd's own release, too;
-# - a bbolt file in the data directory or in a snapshot: TestForceNewCluster*, TestPeriodicCheckDetectsCorruption, TestCtlV3Snapshot*, TestCtlV3AuthSnapshot*;
+# - a bbolt file in the data directory: TestForceNewCluster_*, TestPeriodicCheckDetectsCorruption;
 # - TestCtlV3GetFormat: it knows the bytes of one cluster's id.
 common='^(TestAuth[A-Z].*|TestUser.*|TestRole.*|TestRootRole|TestAlarm|TestAlarmlistOnMemberRestart|TestCompact|TestDefragOnline|TestEndpoint.*|TestVerifyHashKV.*|TestKV.*|TestLease.*'
 common+='|TestMember.*|TestStatus|TestTxn.*|TestWaitLeader.*|TestWatch)$'
@@ -51,6 +51,7 @@ e2e+='|TestCtlV3(SerializableRead|LinearizableRead|CompletionBash|PutTimeout|Put
 e2e+='|TestCtlV3Member(List|ListWithHex|ListSerializable|Add|AddAsLearner|AddAsLearnerWithOneMemberDown|Update.*|PromoteWithAuthFrom.*)'
 e2e+='|TestCtlV3(Auth(AndWatch.*|CertCN.*|EndpointHealth|FromKeyPerm|MemberUpdate)|GetAuthStatus|GetRevokedCRLGRPCOnly|PutClientTLSFlagByEnv|LeaseKeepAlive(Client|Peer).*|Watch(Interactive)?(Client|Peer)TLS)'
 e2e+='|TestAuth_CVE_2021_28235|TestAuthCluster|TestEtcdPeer(CN|MultiCN|Name)Auth|TestEtcdTLSVersion|TestEtcdListenMetricsURLsWithMissingClientTLSInfo'
+e2e+='|TestForceNewCluster|TestCtlV3(Auth)?Snapshot.*|TestIssue6361|TestRestoreCompactionRevBump'
 e2e+='|TestWatchWithLowPermissionUser'
 e2e+='|TestCtlV3MoveLeaderScenarios|TestMemberReplace|TestMemberReplaceWithLearner|TestReproduce20340|TestRuntimeReconfig.*'
 e2e+='|TestRemoveNonExistingMember|TestClusterVersion|TestDefragNoSpace|TestEtcdMultiPeer|TestEtcdUnixPeers|TestBootstrapDefragFlag'

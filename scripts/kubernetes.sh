@@ -5,13 +5,14 @@
 #   scripts/kubernetes.sh etcd        the same over etcd: it must print the same number of steps
 #   ... --members 3                   over a cluster, whose leader is killed
 #   ... --tls                         with certificates as kubeadm makes them, which are renewed under way
+#   scripts/kubernetes.sh etcd --moving   other steps: the store becomes coffer and etcd again, in each way there is
 #
 # Prints a line per step and at last `steps N passed N`; the first step that fails shows the ends of the logs and makes the status 1.
 # scripts/peers.sh builds the foreign programs; beyond them only bash, curl, openssl and the usual small tools are needed.
 # KEEP=1 leaves the working directory with its logs behind.
 #
 # kubernetes/plane.sh holds the steps' machinery and the processes, kubernetes/stand_in.sh the scheduler and kubelets that are not there,
-# kubernetes/certificates.sh what --tls adds.
+# kubernetes/certificates.sh what --tls adds, kubernetes/moving.sh the steps of --moving.
 set -Eeuo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(dirname "$here")
@@ -24,16 +25,17 @@ coffer)
     ;;
 etcd) store_bin=etcd ;;
 *)
-    echo "usage: ${0##*/} coffer|etcd [--members N] [--tls]" >&2
+    echo "usage: ${0##*/} coffer|etcd [--members N] [--tls] [--moving]" >&2
     exit 2
     ;;
 esac
-store=$1 members=1 tls=
+store=$1 members=1 tls= moving=
 shift
 while (($#)); do
     case $1 in
     --members) members=${2:?--members needs a number} && shift ;;
     --tls) tls=1 ;;
+    --moving) moving=1 ;;
     *) echo "${0##*/}: unknown option $1" >&2 && exit 2 ;;
     esac
     shift
@@ -521,6 +523,10 @@ never+='|not supported by .* endpoint|parse etcd version|code = Unknown|code = D
 step "the store serves" store_serves
 step "the apiserver is ready, its checks of the store too" apiserver_is_ready
 step "the controllers run" controllers_run
+if [[ -n $moving ]]; then
+    source "$here/kubernetes/moving.sh"
+    exit
+fi
 step "two nodes join" nodes_join
 [[ -z $tls ]] || step "nobody comes in without a certificate" nobody_without_a_certificate
 step "two users may different things" users_may_different_things

@@ -15,7 +15,7 @@ run_tests() { COFFER_LONG=1 cargo test --profile ci --workspace -- --nocapture; 
 # Simulated clusters: many clients at once, many faults, and one member that crashes all the time.
 run_simulate() {
     cargo build --profile ci -p coffer-raftlog --example simulate
-    for kind in members clients crashes; do "$CARGO_TARGET_DIR/ci/examples/simulate" 600 "$kind"; done
+    for kind in members clients crowds crashes; do "$CARGO_TARGET_DIR/ci/examples/simulate" 600 "$kind"; done
 }
 
 # kill -9 of the real binary under load: at least 100 cycles over at least a million acknowledged puts.
@@ -55,10 +55,19 @@ run_suite() {
     scripts/etcd_suite.sh --rounds 20
 }
 
+# From older versions of etcd and back, under Kubernetes, and with 8 GB.
+run_moving() {
+    cargo test --profile ci --no-run
+    local old
+    for old in "$(scripts/peers.sh old | tail -n 1)"/etcd-*; do ETCD_BIN=$old scripts/moving.sh directories members; done
+    scripts/kubernetes.sh etcd --members 3 --tls --moving
+    COFFER_BIN='' scripts/import.sh
+}
+
 # 8 GB of live data, killed and started with cold caches.
 run_restart() { COFFER_BIN='' scripts/restart.sh --gb 8; }
 
-runs=(tests simulate kill faults fuzz address planted peers suite restart)
+runs=(tests simulate kill faults fuzz address planted peers suite moving restart)
 if (($#)); then runs=("$@"); fi
 for run in "${runs[@]}"; do
     echo "=== $run"

@@ -3,6 +3,7 @@
 #
 #   scripts/planted.sh              every fault of scripts/planted.txt
 #   scripts/planted.sh --sample     those marked for CI, from another one on for each commit, as many as begin in seven minutes
+#                                   (COFFER_SAMPLE_SECONDS)
 #   scripts/planted.sh NAME ...     these
 #   scripts/planted.sh --match      plants none: says whether every expression still fits the source (a second)
 #
@@ -90,7 +91,7 @@ target_of() { # PACKAGE FILTER
 }
 
 # The sample begins with the one whose turn it is, and ends with its time.
-SAMPLE_SECONDS=420
+SAMPLE_SECONDS=${COFFER_SAMPLE_SECONDS:-420}
 marked=$(grep -c '^fault .* ci$' scripts/planted.txt)
 turn=$((0x$(git rev-parse --short=7 HEAD 2>/dev/null || echo 0) % marked))
 place=0 part=from left=0

@@ -115,7 +115,7 @@ finish() {
     set +e
     if ((status != 0)); then
         [[ -n $step_name ]] && printf 'FAILED %d after %s s: %s\n' "$steps_begun" "$(seconds_since "$step_start")" "$step_name"
-        for name in "${stores[@]}" apiserver controllers; do
+        for name in "${stores[@]}" apiserver controllers migrate; do
             [[ -s $work/$name.log ]] || continue
             printf -- '--- the end of %s.log\n' "$name"
             tail -n 25 "$work/$name.log" | cut -c 1-400
@@ -132,24 +132,28 @@ finish() {
 
 # --- The plane ---------------------------------------------------------------------------------------------------------------------
 
-prepare_plane() {
-    local number name client peer all="" initial="" scheme=http
-    if [[ -n $tls ]]; then
-        make_certificates
-        scheme=https
-    fi
+# plan_store NAME: names and addresses for the members of a store, which is the one from now on.
+plan_store() {
+    local number name client peer all="" initial="" scheme=http${tls:+s}
+    stores=()
     for ((number = 1; number <= members; number++)); do
         claim_port client
         claim_port peer
-        name=store$([[ $number == 1 ]] || echo "-$number")
+        name=$1$([[ $number == 1 ]] || echo "-$number")
         stores+=("$name")
         client_urls[$name]=$scheme://127.0.0.1:$client peer_urls[$name]=$scheme://127.0.0.1:$peer
         all+=,${client_urls[$name]} initial+=,$name=${peer_urls[$name]}
     done
     store_url=${all#,} initial_cluster=${initial#,}
+    export ETCDCTL_ENDPOINTS=$store_url
+}
+
+prepare_plane() {
+    [[ -z $tls ]] || make_certificates
+    plan_store store
     claim_port api_port
     api_url=https://127.0.0.1:$api_port
-    export ETCDCTL_ENDPOINTS=$store_url KUBECONFIG=$work/kubeconfig HOME=$work
+    export KUBECONFIG=$work/kubeconfig HOME=$work
 
     openssl genrsa -out "$work/sa.key" 2048 2>/dev/null
     openssl rsa -in "$work/sa.key" -pubout -out "$work/sa.pub" 2>/dev/null
@@ -205,7 +209,7 @@ leading_store() {
 start_apiserver() {
     local papers
     mapfile -t papers < <(apiserver_tls_flags)
-    launch apiserver kube-apiserver --etcd-servers="$store_url" --etcd-compaction-interval=15s --etcd-count-metric-poll-period=10s \
+    launch apiserver kube-apiserver --etcd-servers="$store_url" --etcd-compaction-interval="$([[ -z $moving ]] && echo 15s || echo 45s)" --etcd-count-metric-poll-period=10s \
         --watch-cache-sizes='configmaps#0' --delete-collection-workers=8 --event-ttl=10m \
         --bind-address=127.0.0.1 --secure-port="$api_port" --advertise-address=192.0.2.1 \
         --tls-cert-file="$work/api.crt" --tls-private-key-file="$work/api.key" \

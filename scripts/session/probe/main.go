@@ -2,6 +2,7 @@
 //
 //	probe run ADDRESS FILE...   the transcript, one block per case, blocks apart by an empty line
 //	probe ready ADDRESS PID     returns once the endpoint answers a linearizable read, or its process has ended
+//	probe fill ADDRESS N BYTES  puts N keys with values of that size
 //	probe ports N               N free ports of 127.0.0.1
 //
 // What may differ between two correct servers (ids, sizes, terms, hashes, remaining seconds) is masked, and revisions
@@ -40,10 +41,12 @@ func dispatch(args []string) error {
 		return run(args[1], args[2:])
 	case len(args) == 3 && args[0] == "ready":
 		return ready(args[1], args[2])
+	case len(args) == 4 && args[0] == "fill":
+		return fill(args[1], args[2], args[3])
 	case len(args) == 2 && args[0] == "ports":
 		return ports(args[1])
 	}
-	return fmt.Errorf("usage: probe run ADDRESS FILE... | ready ADDRESS PID | ports N")
+	return fmt.Errorf("usage: probe run ADDRESS FILE... | ready ADDRESS PID | fill ADDRESS N BYTES | ports N")
 }
 
 func dial(address string) (*grpc.ClientConn, error) {
