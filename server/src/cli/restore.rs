@@ -186,6 +186,8 @@ pub(super) fn config_of(arguments: &Arguments) -> Result<Config, Failure> {
         let given = arguments.text(name);
         flags.extend((!given.is_empty()).then(|| format!("--{name}={given}")));
     }
+    // https URLs need no certificate here: nothing is listened to, so none is made
+    flags.push("--peer-auto-tls".to_owned());
     match config::load(flags, Vec::new()) {
         Ok(Start::Run(config)) => Ok(*config),
         Ok(Start::Print(_)) => Err(Failure::new(FAILED, "nothing to restore")),

@@ -96,3 +96,16 @@ fn what_is_damaged_is_refused_and_leaves_nothing() {
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "{name}");
     }
 }
+
+#[test]
+fn members_with_https_urls_are_restored_without_their_certificates() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("etcd.db"), snapshot()).unwrap();
+    let flags = [
+        "--initial-cluster=default=https://127.0.0.1:2380",
+        "--initial-advertise-peer-urls=https://127.0.0.1:2380",
+    ];
+    let (code, said) = restore(directory.path(), &flags);
+    assert_eq!(code, 0, "{said}");
+    assert_eq!(std::fs::read_dir(directory.path().join("data")).unwrap().count(), 2, "page file and log");
+}
