@@ -297,6 +297,20 @@ fn a_late_rejection_does_not_take_back_what_was_acknowledged() {
 }
 
 #[test]
+fn what_a_follower_has_lost_does_not_count_for_a_commit() {
+    let mut out = Vec::new();
+    let mut driver = elected(&mut out);
+    let works = all_ready(&mut driver, &mut out);
+    let answer = Message { index: 2, ..from_two(MessageType::MsgAppendResponse, 2) };
+    driver.step(answer.clone()).unwrap();
+    driver.lacks(2, 1);
+    driver.persisted(newest(&works), &mut out);
+    assert_eq!(driver.standing().commit, 1, "only the leader has it");
+    driver.step(answer).unwrap();
+    assert_eq!(driver.standing().commit, 2);
+}
+
+#[test]
 fn a_late_answer_to_one_that_led_and_came_back_is_harmless() {
     let mut driver = driver(&[1, 2, 3], 4);
     driver.step(Message { index: 9, ..from_two(MessageType::MsgAppendResponse, 1) }).unwrap();
