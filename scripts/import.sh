@@ -1,19 +1,20 @@
 #!/usr/bin/env bash
 # How long the import of a large data directory of etcd takes, and its export, and how much memory beside the page cache.
 #
-#   scripts/import.sh [--keys 10000000] [--value-bytes 600] [--data DIR]
+#   scripts/import.sh [--keys 10000000] [--value-bytes 600] [--compact] [--data DIR]
 #
-# A real etcd is given the keys in no order. A sixteenth of them is deleted and all is compacted, which leaves free pages, and a
-# hundredth is written again. --data names a directory that this script filled before, or is to fill and leave there. Four times
-# the size must be free under ${TMPDIR:-/var/tmp}. COFFER_BIN names the binary; else it is built.
+# A real etcd is given the keys in no order, deletes a sixteenth of them, compacts if that is asked for, and is killed. --data names a
+# directory that this script filled before, or is to fill and leave there. Five times the size must be free under
+# ${TMPDIR:-/var/tmp}. COFFER_BIN names the binary; else it is built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-keys=10000000 value_bytes=600 data=
+keys=10000000 value_bytes=600 compact= data=
 while (($#)); do
     case $1 in
         --keys) keys=$2 ;;
         --value-bytes) value_bytes=$2 ;;
+        --compact) compact=1 && shift && continue ;;
         --data) data=$2 ;;
         *) echo "import: unknown option $1" >&2 && exit 2 ;;
     esac
@@ -34,10 +35,10 @@ if [[ ! -d $data ]]; then
         --snapshot-catchup-entries 100 --compaction-batch-limit 100000 --heartbeat-interval 500 --election-timeout 20000 >"$work/log" 2>&1 &
     probe ready "$address" $!
     probe fill "$address" "$keys" "$value_bytes"
-    export ETCDCTL_ENDPOINTS=$address ETCDCTL_COMMAND_TIMEOUT=20m
-    etcdctl compact --physical "$(etcdctl del --prefix /registry/0 -w fields | sed -n 's/^"Revision" : //p')"
-    probe fill "$address" "$((keys / 100))" "$value_bytes"
-    kill $!
+    ctl() { etcdctl --endpoints "$address" --command-timeout 20m "$@"; }
+    revision=$(ctl del --prefix /registry/0 -w fields | sed -n 's/^"Revision" : //p')
+    [[ -z $compact ]] || ctl compact --physical "$revision"
+    kill -9 $!
     wait $! || true
 fi
 

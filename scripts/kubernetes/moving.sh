@@ -48,12 +48,15 @@ all_at_once() {
     nothing_is_lost
 }
 
+member_serves() { ETCDCTL_ENDPOINTS=${client_urls[$1]} etcdctl endpoint health --command-timeout=1s; }
+
 one_by_one() {
-    local name
+    local name count=0
     change_program
     for name in "${stores[@]}"; do
         replace "$name"
-        writes_go_on
+        # old members that are too few have no leader, and hold up the apiserver's requests until they are replaced, too
+        if ((2 * ++count < members)); then writes_go_on; else poll 60 "$name" member_serves "$name"; fi
     done
     nothing_is_lost
 }

@@ -37,7 +37,6 @@ use coffer_engine::mvcc::{KeyValue, Revision};
 use coffer_engine::types::Version;
 use members::Members;
 use prost::Message;
-use sorting::Place;
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
@@ -250,15 +249,6 @@ impl Database {
         })
     }
 
-    /// Reads a version again.
-    pub(crate) fn version_at(&self, place: &Place) -> Result<Version, Fault> {
-        let mut bytes = vec![0; place.bytes as usize];
-        self.bolt.read_at(&mut bytes, place.offset)?;
-        let found = version(place.revision, place.tombstone, bytes.into())
-            .filter(|found| *found.kv.key == *place.key);
-        found.ok_or_else(|| self.damaged("it changes while it is read"))
-    }
-
     /// What `etcdutl snapshot status` tells of it.
     ///
     /// # Errors
@@ -340,7 +330,7 @@ impl Versions<'_> {
     ///
     /// # Errors
     /// The fault met.
-    pub(crate) fn next(&mut self) -> Result<Option<(Version, Place)>, Fault> {
+    pub(crate) fn next(&mut self) -> Result<Option<Version>, Fault> {
         while let Some(item) = self.items.next()? {
             let odd = |expected| self.database.odd(&item, expected);
             let (revision, tombstone) = revision(&item.key).ok_or_else(|| odd("a revision"))?;
@@ -353,8 +343,7 @@ impl Versions<'_> {
             }
             let version = version(revision, tombstone, item.value.clone())
                 .ok_or_else(|| odd("a key with its value"))?;
-            let (key, bytes) = (version.kv.key[..].into(), item.value.len() as u32);
-            return Ok(Some((version, Place { key, revision, tombstone, offset: item.offset, bytes })));
+            return Ok(Some(version));
         }
         Ok(None)
     }

@@ -91,8 +91,8 @@ fn take_in(input: &[u8]) -> Result<u64, String> {
     }
     let mut versions = database.versions_behind(taken.last).map_err(text)?;
     let mut all = Vec::new();
-    while let Some((_, place)) = versions.next().map_err(text)? {
-        all.push(database.version_at(&place).map_err(text)?);
+    while let Some(version) = versions.next().map_err(text)? {
+        all.push(version);
     }
     mvcc.take_all(&all, &mut taken).map_err(boxed)??;
     mvcc.end_taking(database.auth().map_err(text)?).map_err(boxed)?;

@@ -36,6 +36,8 @@ pub struct Taken {
     pub versions: u64,
     /// How many the first pass was given.
     pub oldest: u64,
+    /// Entries of the first pass that wait for their records.
+    entered: u64,
     /// The last revision of the second pass.
     pub last: Revision,
 }
@@ -104,8 +106,14 @@ impl<P: PagesMut> Mvcc<P> {
     /// # Errors
     /// The fault met.
     pub fn note_taken(&mut self, taken: &Taken) -> Paged<()> {
-        let numbers =
-            [taken.hash.into(), taken.versions, taken.oldest, taken.last.main as u64, taken.last.sub as u64];
+        let numbers = [
+            taken.hash.into(),
+            taken.versions,
+            taken.oldest,
+            taken.entered,
+            taken.last.main as u64,
+            taken.last.sub as u64,
+        ];
         self.insert(TreeId::State, TAKING, numbers.map(u64::to_le_bytes).as_flattened())
     }
 
@@ -116,12 +124,14 @@ impl<P: PagesMut> Mvcc<P> {
     pub fn taken(&self) -> Paged<Option<Taken>> {
         let view = self.view();
         let Some(bytes) = view.get(TreeId::State, TAKING)? else { return Ok(None) };
-        let numbers = <[[u8; 8]; 5]>::try_from(bytes.as_chunks().0).map_err(|_| Malformed);
-        let [hash, versions, oldest, main, sub] = view.read(TreeId::State, numbers)?.map(u64::from_le_bytes);
+        let numbers = <[[u8; 8]; 6]>::try_from(bytes.as_chunks().0).map_err(|_| Malformed);
+        let [hash, versions, oldest, entered, main, sub] =
+            view.read(TreeId::State, numbers)?.map(u64::from_le_bytes);
         Ok(Some(Taken {
             hash: hash as u32,
             versions,
             oldest,
+            entered,
             last: Revision { main: main as i64, sub: sub as i64 },
         }))
     }
@@ -164,6 +174,7 @@ impl<P: PagesMut> Mvcc<P> {
             taken.versions += 1;
         } else if let Newest::Absent = self.view().newest(&version.kv.key)? {
             self.enter(version)?;
+            taken.entered += 1;
         }
         taken.oldest += 1;
         Ok(Ok(()))
@@ -237,11 +248,20 @@ impl<P: PagesMut> Mvcc<P> {
     fn make(&mut self, version: &Version, taken: &mut Taken) -> Paged<Result<(), Odd>> {
         let Version { revision, tombstone, kv } = version;
         let odd = |what: &str| Ok(Err(format!("key {:?} at revision {revision}: {what}", kv.key)));
-        let there = self.view().entry(&kv.key)?.map(|entry| (entry.revision, entry.body.run));
+        // a key that begins, and has no grave, was entered; its leaf, which may be anywhere on the disk, is read only for a run
+        let begins = !tombstone && kv.version == 1 && self.view().grave(&kv.key)?.is_none();
+        let there = match begins && !goes_to_run(kv.key.len(), kv.value.len()) {
+            true => Some((*revision, None)),
+            false => self.view().entry(&kv.key)?.map(|entry| (entry.revision, entry.body.run)),
+        };
         if let Some((entered, run)) = there.filter(|there| there.0 >= *revision) {
             if entered > *revision || *tombstone {
                 return odd("it is changed and was not there");
             }
+            let Some(left) = taken.entered.checked_sub(1) else {
+                return odd("it, or a key before it, begins and was there");
+            };
+            taken.entered = left;
             self.record_entered(version, run)?;
             self.standing.revision = revision.main;
         } else if *tombstone {

@@ -151,6 +151,7 @@ fn what_cannot_be_a_history_is_refused_by_name() {
         (vec![version(2, 0, "a", 1, 1, 0)], "cannot be"),
         (vec![version(0, 0, "a", 0, -1, 0)], "there is no revision 0.0"),
         (vec![version(2, 0, "a", 2, -1, 0)], "it is deleted and was not there"),
+        (vec![version(2, 0, "a", 2, 1, 0), version(3, 0, "a", 3, 1, 0)], "begins and was there"),
         (vec![version(2, 0, "a", 2, -1, 0), version(3, 0, "a", 3, 1, 0)], "it is changed and was not there"),
     ];
     for (versions, expected) in odd {

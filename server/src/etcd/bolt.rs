@@ -64,7 +64,7 @@ pub(crate) struct Item {
     pub(crate) value: Bytes,
     is_bucket: bool,
     /// Of the value in the file.
-    pub(super) offset: u64,
+    offset: u64,
 }
 
 /// What a meta says.
@@ -193,7 +193,7 @@ impl Bolt {
         }
     }
 
-    pub(super) fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<(), Fault> {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<(), Fault> {
         (self.read)(bytes, offset).map_err(|source| Fault::Io {
             operation: "read",
             path: self.path.clone(),

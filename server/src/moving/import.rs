@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! importing/pages   the page file in the making
+//! importing/sorting the versions by key, until they are in it
 //! importing/note    of what it is made, and what this member has told the others: JSON, format 1
 //! ```
 //! No member serves while the note is there. Each step can be done again, so a process that is ended anywhere leaves what the next one

@@ -9,6 +9,8 @@ use super::Moved;
 use crate::etcd::sorting::Sorting;
 use crate::etcd::wal::Entry;
 use crate::etcd::{Database, requests};
+use crate::files;
+use crate::member::directory::make;
 use crate::progress::Progress;
 use coffer_engine::Micros;
 use coffer_engine::disk::Disk;
@@ -20,6 +22,7 @@ use coffer_engine::pager::{Paged, Pager};
 use coffer_engine::store::{Store, StoreOptions};
 use coffer_engine::types::Version;
 use coffer_raftlog::offline::{clock, make_durable};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Pages that may wait in memory to be written.
@@ -28,7 +31,9 @@ const DIRTY_BYTES_MAX: u64 = 128 << 20;
 const BATCH_VERSIONS: usize = 1_000;
 const BATCH_BYTES: u64 = 4 << 20;
 /// Memory for sorting keys.
-const SORTING_BYTES: usize = 64 << 20;
+const SORTING_BYTES: usize = 128 << 20;
+/// As the number of oldest versions that were taken in.
+const ALL: u64 = u64::MAX;
 /// Between two lines of the log that say how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
@@ -39,7 +44,7 @@ pub(crate) fn take(
     entries: &[Entry],
     pages: StoreOptions,
 ) -> Moved<Store> {
-    let sorting = Sorting::new(pages.path.with_file_name("sorting"), SORTING_BYTES);
+    let sorting = pages.path.with_file_name("sorting");
     let (store, opened) = Store::open(disk, StoreOptions { dirty_bytes: DIRTY_BYTES_MAX, ..pages }, 0)?;
     let mut taking = Taking { disk, store, database, clock: &mut clock() };
     if opened.tx == 0 {
@@ -47,16 +52,13 @@ pub(crate) fn take(
     }
     taking.store.set_replaying(true);
     if let Some(mut taken) = taking.store.fill(|mvcc| mvcc.taken())? {
-        if taken.oldest > 0 {
-            tracing::info!(
-                keys = taken.oldest,
-                revision = taken.last.main,
-                "the import goes on where it was ended"
-            );
+        if taken.oldest > 0 || sorting.exists() {
+            tracing::info!("the import goes on where it was ended");
         }
-        if taken.last == Revision::default() {
-            taking.oldest(&mut taken, sorting)?;
+        if taken.oldest != ALL {
+            taking.oldest(&mut taken, &sorting)?;
         }
+        files::remove(&sorting)?;
         taking.history(&mut taken)?;
         taking.end(&taken)?;
     }
@@ -87,32 +89,32 @@ impl Taking<'_> {
         })
     }
 
-    fn oldest(&mut self, taken: &mut Taken, mut sorting: Sorting) -> Moved<()> {
+    fn oldest(&mut self, taken: &mut Taken, dir: &Path) -> Moved<()> {
+        make(dir)?;
+        let mut sorting = Sorting::open(dir, SORTING_BYTES)?;
         let (database, compacted) = (self.database, self.database.compacted()?);
         let progress = Progress::begin("reading etcd's database");
-        let (mut versions, mut read) = (database.versions_behind(Revision::default())?, 0);
-        while let Some((version, place)) = versions.next()? {
+        let (mut versions, mut read) = (database.versions_behind(sorting.last)?, 0);
+        while let Some(version) = versions.next()? {
             read += weight(&version);
             progress.set(read, database.bytes());
             if is_oldest(&version, compacted) {
-                sorting.add(place)?;
+                sorting.add(&version)?;
             }
         }
         drop(progress);
-        (0..taken.oldest).try_for_each(|_| sorting.next().map(drop))?;
-        let next = &mut || sorting.next()?.map(|place| database.version_at(&place)).transpose();
-        self.pass("importing keys", taken, next, Mvcc::take_oldest)
+        let mut sorted = sorting.end()?;
+        (0..taken.oldest).try_for_each(|_| sorted.next().map(drop))?;
+        self.pass("importing keys", taken, &mut || sorted.next(), Mvcc::take_oldest)?;
+        taken.oldest = ALL;
+        self.store.fill(|mvcc| mvcc.note_taken(taken))?;
+        Ok(make_durable(self.disk, &mut self.store, self.clock)?)
     }
 
     fn history(&mut self, taken: &mut Taken) -> Moved<()> {
         let compacted = Revision { main: self.database.compacted()?, sub: i64::MAX };
         let mut versions = self.database.versions_behind(taken.last.max(compacted))?;
-        self.pass(
-            "importing history",
-            taken,
-            &mut || Ok(versions.next()?.map(|next| next.0)),
-            Mvcc::take_version,
-        )?;
+        self.pass("importing history", taken, &mut || versions.next(), Mvcc::take_version)?;
         Ok(make_durable(self.disk, &mut self.store, self.clock)?)
     }
 
