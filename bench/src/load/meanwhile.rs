@@ -53,7 +53,12 @@ pub(super) async fn start(channel: Channel, options: LoadOptions) -> Result<Opti
             format!("compaction to revision {revision}")
         }
         Meanwhile::Checkpoint => {
-            maintenance.snapshot(pb::SnapshotRequest {}).await?.into_inner().message().await?;
+            // in etcd's form all keys would be read before the first message
+            let mut request = tonic::Request::new(pb::SnapshotRequest {});
+            request
+                .metadata_mut()
+                .insert("coffer-snapshot-format", tonic::metadata::MetadataValue::from_static("coffer"));
+            maintenance.snapshot(request).await?.into_inner().message().await?;
             "checkpoint".to_owned()
         }
         Meanwhile::Snapshot => {
