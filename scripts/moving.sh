@@ -51,6 +51,7 @@ who() { echo "--name m$1 --initial-advertise-peer-urls $(peer_url "$1") --initia
 
 # launch PROGRAM MEMBER DIRECTORY [FLAG ...]
 launch() {
+    : >"m$2.log"
     # shellcheck disable=SC2046
     env -u ETCD_BIN "$1" --data-dir "$3" $(who "$2") --listen-peer-urls "$(peer_url "$2")" --listen-client-urls "$(client_url "$2")" \
         --advertise-client-urls "$(client_url "$2")" --bcrypt-cost 4 "${@:4}" >"m$2.log" 2>&1 &
@@ -130,6 +131,7 @@ contents() {
     ETCDCTL_USER=guest:wrong ctl get often 2>&1 | grep -o 'invalid user.*' || true
     ctl alarm list
     ctl get often --rev "$((compacted - 1))" 2>&1 | grep -o 'has been compacted' | uniq || true
+    : >events
     "$etcd_bin/etcdctl" watch '' --prefix --rev "$((compacted + 1))" --prev-kv >events &
     pids[watch]=$!
     soon events grep -qx 'the end' events
@@ -266,6 +268,7 @@ part_members() {
 
 # migrate FROM TO: the members, of which the first is written to meanwhile
 migrate() {
+    : >migrate.log
     "$bin" migrate --from "$(client_url "$1")" --to "$(client_url "$2")" >migrate.log 2>&1 &
     pids[migrate]=$!
     soon migrate.log grep -q 'In step' migrate.log
