@@ -39,7 +39,7 @@ if [[ ! -d $data ]]; then
     revision=$(ctl del --prefix /registry/0 -w fields | sed -n 's/^"Revision" : //p')
     [[ -z $compact ]] || ctl compact --physical "$revision"
     kill -9 $!
-    wait $! || true
+    wait $! 2>/dev/null || true
 fi
 
 # measure COMMAND ARGUMENT ...: of coffer

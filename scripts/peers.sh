@@ -102,8 +102,9 @@ build_suite() {
     chmod -R u+w "$tests"
     cd "$tests"
     sed -i -e '/^replace ($/,/^)$/d' -e '/^toolchain /d' go.mod
-    # etcdctl's commands speak to three members, where etcd has most of them speak to one; a new cluster of three takes in nobody yet
-    edit e2e/ctl_v3_test.go 's/if !ret\.quorum {/if ret.cfg.ClusterSize == 1 {/'
+    # etcdctl's commands speak to three members, where etcd has most of them speak to one; a new cluster of three takes in nobody yet,
+    # and a snapshot is asked of one
+    edit e2e/ctl_v3_test.go 's/if !ret\.quorum {/if ret.cfg.ClusterSize == 1 || strings.Contains(t.Name(), "Snapshot") {/'
     local one='withCfg(*e2e.NewConfig(e2e.WithClusterSize(1)))'
     edit e2e/ctl_v3_member_test.go "s/testCtl(t, memberAdd[A-Za-z]*/&, $one/; s/testCtl(t, memberPromoteWithAuth([a-z]*)/&, $one/"
     edit e2e/metrics_test.go "s/testCtl(t, metricsTest/&, $one/; s/withCfg(\*cfg)/withCfg(*e2e.ConfigStandalone(*cfg))/"
