@@ -399,7 +399,8 @@ impl Driver {
         let raft = &self.raw.raft;
         let last = raft.raft_log.last_index();
         let has_caught_up = |progress: &Progress| {
-            progress.matched >= last / 10 * 9 && progress.committed_index + UNAPPLIED_ENTRIES_MAX >= last
+            progress.matched >= last.saturating_mul(9) / 10
+                && progress.committed_index + UNAPPLIED_ENTRIES_MAX >= last
         };
         // of itself raft-rs notes neither
         learner == self.options.member_id || raft.prs().get(learner).is_none_or(has_caught_up)

@@ -51,8 +51,12 @@ fn a_new_leader_changes_no_members_before_an_entry_of_its_own_is_committed() {
 
 #[test]
 fn a_learner_that_has_not_caught_up_is_not_promoted() {
+    [0, 30].into_iter().for_each(is_not_promoted_after);
+}
+
+fn is_not_promoted_after(puts: u32) {
     let (mut cluster, leader) = at_rest(1);
-    for slot in 1..=30 {
+    for slot in 1..=puts {
         cluster.submit(leader, Request::Propose { command: put("k", "v"), reply_to: to(slot) });
         cluster.run_until(cluster.now() + 5_000).unwrap();
     }
