@@ -75,25 +75,42 @@ pub fn nth<'p>(
     pages: &'p impl Pages,
     tree: TreeId,
     root: Option<&ChildRef>,
-    mut rank: u64,
+    rank: u64,
 ) -> Paged<Option<Entry<'p>>> {
-    let Some(mut at) = root.copied() else { return Ok(None) };
-    let mut node = open(pages, tree, &at, None)?;
-    while !node.is_leaf() {
+    let Some(root) = root else { return Ok(None) };
+    let (at, rank) = leaf_of(pages, tree, *root, rank)?;
+    let node = open(pages, tree, &at, Some(1))?;
+    if rank >= node.entries() as u64 {
+        return Ok(None);
+    }
+    let (key, value) = node.entry(rank as usize).or_fault(pages, at.id)?;
+    Ok(Some((longkey::whole(pages, tree, at.id, key)?, value)))
+}
+
+/// Begins to bring the leaf of that entry into memory. A fault is met again, and told, by whoever reads it.
+pub fn nth_ahead(pages: &impl Pages, tree: TreeId, root: Option<&ChildRef>, rank: u64) {
+    if let Some(Ok((leaf, _))) = root.map(|root| leaf_of(pages, tree, *root, rank)) {
+        pages.read_ahead(&leaf);
+    }
+}
+
+/// The leaf with the entry of a rank, and its rank in there.
+fn leaf_of(pages: &impl Pages, tree: TreeId, mut at: ChildRef, mut rank: u64) -> Paged<(ChildRef, u64)> {
+    let mut above = None;
+    while above != Some(1) {
+        let node = open(pages, tree, &at, above)?;
+        if node.is_leaf() {
+            break;
+        }
         let mut entry = 0;
         while entry + 1 < node.entries()
             && let Some(rest) = rank.checked_sub(node.count(entry).or_fault(pages, at.id)?)
         {
             (entry, rank) = (entry + 1, rest);
         }
-        at = node.child(entry).or_fault(pages, at.id)?;
-        node = open(pages, tree, &at, Some(node.level()))?;
+        (at, above) = (node.child(entry).or_fault(pages, at.id)?, Some(node.level()));
     }
-    if rank >= node.entries() as u64 {
-        return Ok(None);
-    }
-    let (key, value) = node.entry(rank as usize).or_fault(pages, at.id)?;
-    Ok(Some((longkey::whole(pages, tree, at.id, key)?, value)))
+    Ok((at, rank))
 }
 
 /// Entries below the children before `entry`, summed from the side that is shorter.

@@ -109,6 +109,12 @@ impl MemPages {
         }
     }
 
+    /// Whoever reads what stands at a place gets a fault from now on.
+    pub fn lose(&mut self, place: PageId) {
+        self.lenient = true;
+        self.slots[place.0 as usize] = Slot::Rest;
+    }
+
     /// `count` places one after the other.
     fn places(&mut self, count: u32) -> u32 {
         self.changed = true;

@@ -45,12 +45,13 @@ pub mod rules;
 mod search;
 
 pub use ahead::read_ahead;
-pub use count::{count, nth, rank, total};
+pub use count::{count, nth, nth_ahead, rank, total};
 pub use cursor::{Cursor, Entry};
 pub use node::validate;
 pub use relocate::relocate;
 pub use rules::{CheckSummary, check};
 pub use search::get;
+pub(crate) use search::{empty_up_to, first_readable};
 
 use crate::pager::page::{ChildRef, TreeId};
 use crate::pager::{Paged, PagesMut};

@@ -35,6 +35,49 @@ pub fn get<'p>(
     }
 }
 
+/// Up to where the leaf of `from` shows that there is no key from there on: the next one, or where the next leaf begins. `None`: to
+/// the end.
+pub(crate) fn empty_up_to(
+    pages: &impl Pages,
+    tree: TreeId,
+    root: Option<&ChildRef>,
+    from: &[u8],
+) -> Paged<Option<Vec<u8>>> {
+    let Some(mut at) = root.copied() else { return Ok(None) };
+    let (mut above, mut bound) = (None, None);
+    loop {
+        let node = open(pages, tree, &at, above)?;
+        let next = match node.is_leaf() {
+            true => place(pages, tree, at.id, &node, from)?.unwrap_or_else(|entry| entry),
+            false => child_of(pages, tree, at.id, &node, from)? + 1,
+        };
+        if next < node.entries() {
+            bound = Some(longkey::whole(pages, tree, at.id, node.key(next).or_fault(pages, at.id)?)?.into());
+        }
+        if node.is_leaf() {
+            return Ok(bound);
+        }
+        (at, above) = (node.child(next - 1).or_fault(pages, at.id)?, Some(node.level()));
+    }
+}
+
+/// The first key from `from` on that can be read below a page, whose parent has the level `above`. Damage is passed over.
+pub(crate) fn first_readable(
+    pages: &impl Pages,
+    tree: TreeId,
+    at: &ChildRef,
+    above: Option<u8>,
+    from: &[u8],
+) -> Option<Vec<u8>> {
+    let node = open(pages, tree, at, above).ok()?;
+    if node.is_leaf() {
+        let key = |entry| longkey::whole(pages, tree, at.id, node.key(entry).ok()?).ok();
+        return (0..node.entries()).filter_map(key).find(|key| **key >= *from).map(Vec::from);
+    }
+    (child_of(pages, tree, at.id, &node, from).unwrap_or(0)..node.entries())
+        .find_map(|entry| first_readable(pages, tree, &node.child(entry).ok()?, Some(node.level()), from))
+}
+
 /// Where `key` stands among the entries of page `at`, or where it would (of a branch, behind the first).
 #[inline]
 pub(super) fn place(

@@ -135,10 +135,14 @@ impl<P: PagesMut> Mvcc<P> {
         if self.view().lease_times(id)?.is_some() {
             return Err(Refusal::LeaseExist.into());
         }
-        let deadline_ms = deadline(self.standing.clock_ms, ttl);
-        self.insert(TreeId::Leases, &lease_key(id), &lease_value(ttl, deadline_ms))?;
-        self.insert(TreeId::Deadlines, &deadline_key(deadline_ms, id), &[])?;
+        self.put_lease(id, ttl, deadline(self.standing.clock_ms, ttl))?;
         Ok(Reply::LeaseGrant { id, ttl })
+    }
+
+    /// One that is not there.
+    pub(super) fn put_lease(&mut self, id: i64, ttl: i64, deadline_ms: u64) -> Paged<()> {
+        self.insert(TreeId::Leases, &lease_key(id), &lease_value(ttl, deadline_ms))?;
+        self.insert(TreeId::Deadlines, &deadline_key(deadline_ms, id), &[])
     }
 
     /// Ends a lease and deletes its keys, sorted, in one revision.

@@ -12,6 +12,7 @@
 //! | `anew` | the state of a backup becomes that of a new cluster |
 //! | [`foreign`] | takes in what another store of this kind holds |
 //! | [`ordered`] | all versions by revision, for such a store |
+//! | [`pieces`] | one state of several that are damaged |
 //! | [`publish`] | the writer over the page file: opening, publishing |
 //! | `write` | puts and deletes within one main revision; who holds the runs of large values |
 //! | `event_bytes` | the bytes of a batch's events, together |
@@ -57,6 +58,7 @@ pub mod hash;
 pub mod history;
 mod lease;
 pub mod ordered;
+pub mod pieces;
 mod portion;
 pub mod publish;
 pub mod range;

@@ -11,6 +11,9 @@ use crate::pager::{Paged, Pages};
 use crate::types::{KeyValue, Revision};
 use bytes::Bytes;
 
+/// Their leaves are anywhere in the file: each is asked for so many versions before it is read.
+const AHEAD: usize = 128;
+
 /// A version below the compaction revision: its key is the one of that rank in that tree.
 struct Old {
     revision: Revision,
@@ -67,7 +70,10 @@ impl Ordered {
         view: &View<'_, P>,
         take: &mut dyn FnMut(Revision, bool, &KeyValue) -> bool,
     ) -> Paged<bool> {
-        for Old { revision, rank, tree, .. } in self.old.by_ref() {
+        while let Some(Old { revision, rank, tree, .. }) = self.old.next() {
+            if let Some(later) = self.old.as_slice().get(AHEAD) {
+                btree::nth_ahead(view.pages, later.tree, view.tree(later.tree), later.rank);
+            }
             let miscounted = || view.fault(tree, "as many entries as its branches count", "another number");
             let (key, value) = btree::nth(view.pages, tree, view.tree(tree), rank)?.ok_or_else(miscounted)?;
             let found = view.below_compaction(tree, value)?.filter(|found| found.0 == revision);

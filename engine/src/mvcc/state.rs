@@ -1,13 +1,10 @@
 //! The whole logical state, to compare.
 
-use super::history::tombstone;
 use super::versions::{Versions, everything};
 use super::view::View;
 use crate::command::{AlarmMember, Member};
 use crate::pager::{Paged, Pages};
-use crate::types::{ConfState, KeyValue, State, Version};
-use bytes::Bytes;
-use std::sync::Arc;
+use crate::types::{ConfState, State, Version};
 
 impl<P: Pages> View<'_, P> {
     /// A copy of the whole logical state.
@@ -43,11 +40,7 @@ impl<P: Pages> View<'_, P> {
         while let Some((key, newest)) = keys.next()? {
             let mut versions = Versions::of(*self, &newest, self.current)?;
             while let Some((revision, body)) = versions.next()? {
-                let kv: KeyValue = match &body {
-                    Some(body) => self.key_value(&key, body)?,
-                    None => tombstone(Bytes::copy_from_slice(&key), revision.main),
-                };
-                all.push(Version { revision, kv: Arc::new(kv), tombstone: body.is_none() });
+                all.push(self.version(&key, revision, body)?);
             }
         }
         all.sort_by_key(|version| version.revision);

@@ -115,11 +115,14 @@ impl<P: Pages> View<'_, P> {
         Ok(())
     }
 
-    /// The newest key-values of a range, by key. Without `values`, large ones are left out.
+    /// The newest key-values of a range, by key. Without `values`, only key and lease.
     fn live_in(&self, range: &KeyRange, values: bool) -> Paged<Vec<Arc<KeyValue>>> {
         let key_value = |key: &[u8], body: Body<'_>| {
-            let body = if values { body } else { Body { run: None, ..body } };
-            self.key_value(key, &body).map(Arc::new)
+            if values {
+                return self.key_value(key, &body).map(Arc::new);
+            }
+            let lease = self.read(TreeId::Keys, body.fields())?.lease;
+            Ok(Arc::new(KeyValue { key: Bytes::copy_from_slice(key), lease, ..KeyValue::default() }))
         };
         if range.is_single() {
             let entry = self.entry(&range.key)?;

@@ -61,7 +61,7 @@ fn compare_given(pair: &Pair) {
     assert_eq!(given, view.state().unwrap().versions);
 }
 
-fn compare(pair: &Pair) {
+pub(crate) fn compare(pair: &Pair) {
     compare_given(pair);
     pair.check();
     pair.compare_state();

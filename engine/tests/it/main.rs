@@ -19,6 +19,7 @@ mod pager_disks;
 mod pager_pace;
 mod pager_rig;
 mod pager_space;
+mod pieces;
 mod script;
 mod snapshot;
 mod store_crash;
