@@ -36,6 +36,9 @@ struct Note {
     offer: Offer,
     /// Whether the page file has everything.
     is_whole: bool,
+    /// Whether the member has begun to make it that of a cluster of one: nobody else may choose it any more.
+    #[serde(default)]
+    is_forced: bool,
 }
 
 /// One that was begun.
@@ -73,8 +76,14 @@ impl Import {
             ..Offer::default()
         };
         let members = source.members.iter().map(members::json_of).collect();
-        let note =
-            Note { format: FORMAT_NUMBER, source: database.transaction(), members, offer, is_whole: false };
+        let note = Note {
+            format: FORMAT_NUMBER,
+            source: database.transaction(),
+            members,
+            offer,
+            is_whole: false,
+            is_forced: false,
+        };
         let is_same = |begun: &Import| Note { is_whole: false, ..begun.note.clone() } == note;
         if let Some(begun) = Import::find(data_dir).ok().flatten().filter(is_same) {
             return Ok(begun);
@@ -133,6 +142,17 @@ impl Import {
     pub(crate) fn follow(&mut self, member: u64) -> Moved<()> {
         self.note.offer.follows = Some(member);
         self.write_note()
+    }
+
+    /// Notes for good that this member goes on alone.
+    pub(crate) fn force(&mut self) -> Moved<()> {
+        self.note.is_forced = true;
+        self.write_note()
+    }
+
+    /// Whether that was noted.
+    pub(crate) fn is_forced(&self) -> bool {
+        self.note.is_forced
     }
 
     /// Gives up the page file, to make room for another member's.

@@ -80,7 +80,8 @@ fn move_in(config: &Config) -> Moved<()> {
     let Some(import) = import else { return Ok(files::remove(&dir.join(IMPORT_NAME))?) };
     let mut moving = Move { config, papers, disk: open_disk(DiskIo::Sync)?, source, import };
     let Offer { member, follows, .. } = *moving.import.offer();
-    if config.force_new_cluster || follows == Some(member) || moving.voters() == [member] {
+    let is_forced = config.force_new_cluster || moving.import.is_forced();
+    if is_forced || follows == Some(member) || moving.voters() == [member] {
         moving.fill()?;
         moving.be_the_base()?;
     } else {
@@ -167,11 +168,14 @@ impl Move<'_> {
         }
         let Offer { cluster, member, .. } = *self.import.offer();
         self.shut()?;
+        if self.config.force_new_cluster {
+            self.import.force()?;
+        }
         let directory = DataDirectory::open(self.config)?;
         let options =
             recovery_options(self.config, directory.path(), directory.wal_path(), (cluster, member));
         self.import.install(self.disk.as_mut(), &options)?;
-        if self.config.force_new_cluster {
+        if self.import.is_forced() {
             // nobody has chosen it, so it must be alone before the note goes
             alone::leave_the_others(self.disk.as_mut(), &options, None)?;
         }

@@ -219,3 +219,38 @@ fn a_member_without_its_log_is_exported_only_by_force() {
     does(directory, &["export", "data", "--data-dir=back", "--force-new-cluster"]);
     has_all(directory, &["--data-dir=back"]);
 }
+
+#[test]
+fn a_forced_import_that_fails_at_its_last_step_stays_forced() {
+    let mut cluster = Cluster::start(3);
+    run(async {
+        put_in_the_end(&mut cluster.client(0).await, "k", "kept").await;
+        (0..3).for_each(|member| cluster.kill(member));
+        export_in_place(cluster.page_file(0).parent().unwrap());
+        let obstacle = cluster.page_file(0).with_file_name("removed.part");
+        fs::create_dir(&obstacle).unwrap();
+        cluster.starts_and_says(0, &["--force-new-cluster"], "goes on with the next start");
+        fs::remove_dir(obstacle).unwrap();
+        cluster.start_one(0, &[]);
+        assert_eq!(cluster.client(0).await.get("k").await.as_deref(), Some("kept"));
+    });
+}
+
+#[test]
+fn without_room_nothing_is_left_half_done() {
+    let temporary = of_etcd("3.7.3");
+    let directory = temporary.path();
+    for arguments in [["import", "data", "--data-dir=in"], ["export", "in", "--data-dir=out"]] {
+        let before = directory.read_dir().unwrap().count();
+        let limited = ["-c", "trap '' XFSZ; ulimit -f 16; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_coffer")];
+        let ended = std::process::Command::new("/bin/sh")
+            .args(limited)
+            .args(arguments)
+            .current_dir(directory)
+            .output()
+            .unwrap();
+        assert!(ended.status.code() == Some(1) && text(&ended.stderr).contains("too large"), "{ended:?}");
+        assert_eq!(directory.read_dir().unwrap().count(), before);
+        does(directory, &arguments);
+    }
+}
