@@ -147,17 +147,60 @@ impl Stopped {
     /// # Errors
     /// The page file does not open, or an entry cannot be applied to it.
     pub fn read(disk: &mut dyn Disk, pages: &StoreOptions, wal: &WalOptions) -> Result<Stopped, Error> {
+        Stopped::read_up_to_damage(disk, pages, wal)?.usable()
+    }
+
+    /// The same of a page file that was made anew: its transactions are not those that the log names.
+    ///
+    /// # Errors
+    /// As [`Stopped::read`].
+    pub fn read_behind_copy(
+        disk: &mut dyn Disk,
+        pages: &StoreOptions,
+        wal: &WalOptions,
+    ) -> Result<Stopped, Error> {
+        let (store, opened) = Store::open(disk, pages.clone(), 0)?;
+        Stopped::replay(disk, store, &StoreOpened { tx: u64::MAX, ..opened }, pages, wal).usable()
+    }
+
+    /// For readers alone: it also ends before an entry that meets a damaged page.
+    ///
+    /// # Errors
+    /// The page file does not open.
+    pub fn read_up_to_damage(
+        disk: &mut dyn Disk,
+        pages: &StoreOptions,
+        wal: &WalOptions,
+    ) -> Result<Stopped, Error> {
         let (store, opened) = match pages.path.exists() {
             true => Store::open(disk, pages.clone(), 0)?,
             false => (Store::new(), StoreOpened { fresh: true, ..StoreOpened::default() }),
         };
+        Ok(Stopped::replay(disk, store, &opened, pages, wal))
+    }
+
+    fn usable(self) -> Result<Stopped, Error> {
+        match self.damage {
+            // a command is done in part
+            Some(Error::Fault(fault)) => Err(fault.into()),
+            _ => Ok(self),
+        }
+    }
+
+    fn replay(
+        disk: &mut dyn Disk,
+        store: Store,
+        opened: &StoreOpened,
+        pages: &StoreOptions,
+        wal: &WalOptions,
+    ) -> Stopped {
         let mut replay = Replay::new(store, 0);
         let read = Wal::read(disk, wal.clone(), &mut |batch| replay.visit(batch));
         let hard_state = read.as_ref().map(|log| log.hard_state).unwrap_or_default();
         let ended = match (replay.take_error(), read) {
             (Some(error), _) => Err(error),
             (None, Err(fault)) => Err(Error::Damaged(fault.to_string())),
-            (None, Ok(log)) => match opening::stale(&opened, &pages.path, &wal.dir, log.checkpoint) {
+            (None, Ok(log)) => match opening::stale(opened, &pages.path, &wal.dir, log.checkpoint) {
                 Some(stale) => Err(Error::Damaged(stale.to_string())),
                 None if log.rotten || note_path(&wal.dir).exists() => {
                     Err(Error::Damaged(format!("the log in {} has lost entries", wal.dir.display())))
@@ -168,14 +211,10 @@ impl Stopped {
                 }
             },
         };
-        if let Err(Error::Fault(fault)) = ended {
-            // a command is done in part
-            return Err(fault.into());
-        }
         let (store, view) = replay.into_parts();
         let mut open = open_entries(&view);
         open.retain(|entry| entry.index > store.applied());
-        Ok(Stopped { store, hard_state, damage: ended.err(), open })
+        Stopped { store, hard_state, damage: ended.err(), open }
     }
 
     /// Applies the next entry that is not known to be committed.
@@ -184,6 +223,9 @@ impl Stopped {
     /// It cannot be applied.
     pub fn try_next(&mut self) -> Result<Option<Tried>, Error> {
         let Some(Entry { index, term, data, .. }) = self.open.front().cloned() else { return Ok(None) };
+        if index != self.store.applied() + 1 {
+            return Ok(None);
+        }
         let mut gave = Gave::Nothing;
         let slice =
             applier::apply_slice(&mut self.store, &mut self.open, 1, None, &mut |done| gave = done.gave)?;

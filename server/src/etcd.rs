@@ -355,3 +355,15 @@ fn version(revision: Revision, tombstone: bool, bytes: Bytes) -> Option<Version>
     let kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
     (!kv.key.is_empty()).then(|| Version { revision, kv: Arc::new(kv), tombstone })
 }
+
+/// A version as it stands alone: its revision as in the database, 1 for a tombstone or else 0, key and value as there.
+pub(crate) fn put_version(Version { revision, kv, tombstone }: &Version, out: &mut Vec<u8>) {
+    revision.encode(false, out);
+    out.push((*tombstone).into());
+    kv.encode(out);
+}
+
+pub(crate) fn read_version(bytes: &Bytes) -> Option<Version> {
+    let tombstone = *bytes.get(REVISION_BYTES)? == 1;
+    version(revision(&bytes[..REVISION_BYTES])?.0, tombstone, bytes.slice(REVISION_BYTES + 1..))
+}

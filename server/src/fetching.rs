@@ -91,7 +91,7 @@ fn finish(part: Part) -> Result<u64, String> {
 enum End {
     /// The connection; there may be another one.
     Cut(String),
-    /// The file, or nobody wants it any more.
+    /// The file, this one or the sender's, or nobody wants it any more.
     Unusable(String),
 }
 
@@ -111,8 +111,10 @@ fn receive(
         headers += &format!("{IMAGE_PACE}: {GENTLY}\r\n");
     }
     let mut answer = ask(url, caller, TARGET, &headers).map_err(End::Cut)?;
-    if answer.status != 200 {
-        return Err(End::Cut(refusal(answer)));
+    match answer.status {
+        200 => {}
+        410 => return Err(End::Unusable(refusal(answer))),
+        _ => return Err(End::Cut(refusal(answer))),
     }
     let name = answer.header(IMAGE).map(str::to_owned);
     let offset = answer.header(IMAGE_OFFSET).and_then(|offset| offset.parse().ok());

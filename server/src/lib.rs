@@ -16,6 +16,7 @@
 //! | [`watch_hub`] | the watchers of one serving thread: caught up, catching up, blocked |
 //! | [`catch_up`] | an image of the leader for a member that lacks too much of the log |
 //! | `fetching` | takes an image from another member, and goes on with it where a connection broke |
+//! | [`repair`] | a whole page file in place of a damaged one |
 //! | [`membership`] | changes of the members, with the checks that etcd makes |
 //! | [`comparing`] | whether members have the same data |
 //! | [`compactor`] | compaction by period and by revision |

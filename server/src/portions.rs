@@ -63,14 +63,14 @@ impl Asked {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text
     })
 }
 
-fn bytes(hex: &str) -> Option<Bytes> {
+pub(crate) fn bytes(hex: &str) -> Option<Bytes> {
     let pairs = hex.as_bytes().chunks(2);
     pairs
         .map(|pair| {

@@ -5,25 +5,28 @@
 //! runs:    a read or the scrub meets damage > all others answer ──┐
 //!          an entry to be applied meets it ───────────────────────┴> the reason goes to DATA/damaged, the process starts again
 //!          its data are not those of most members ───────────────┘
-//! starts:  DATA/damaged, or a page file that does not open > an image of another member > raftlog/src/adopt.rs
+//! starts:  DATA/damaged, or a page file that does not open > a whole state (`state`) > raftlog/src/adopt.rs
 //! ```
 //! Where the others are found stands in DATA/peers: the flags are those of the first start, and the members are in the page file.
 //! A member alone has nobody to ask; damage ends it, or the requests that meet it.
 
+pub(crate) mod pieces;
+pub(crate) mod piecing;
+mod state;
+
 use crate::catch_up::RESTART;
 use crate::config::Config;
-use crate::fetching::{self, Pace};
 use crate::files::write;
 use crate::member::StartError;
-use crate::member::directory::{DataDirectory, PAGE_FILE_NAME};
+use crate::member::directory::PAGE_FILE_NAME;
 use crate::member::first::First;
 use crate::peers::ask;
 use crate::serving::{Serving, Shared};
-use crate::tls::{Caller, Papers};
 use coffer_engine::command::Member;
 use coffer_engine::error::Fault;
 use coffer_engine::pager::offline::stored_owner;
 use coffer_raftlog::error::Error as LogError;
+use state::Own;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,17 +43,18 @@ pub(crate) const STRAYED_NAME: &str = "strayed";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// One member after the other stops for its repair: the next one looks so much later whether all others answer.
 const TURN: Duration = Duration::from_secs(5);
-/// How long the others are asked for their state: where the damaged data would serve, and where they do not.
-const PATIENCE: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(60)];
-const PAUSE: Duration = Duration::from_millis(500);
 /// Damage that is met sooner after a repair says that the disk fails: it is left to the operator for so long.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
+const IF_NOBODY_HAS_IT: &str =
+    "start all members; to go on without what none of them has: coffer snapshot salvage";
 /// EIO.
 const IO_ERROR: i32 = 5;
 
 static REPAIRS: AtomicU64 = AtomicU64::new(0);
 /// When this process took another member's state first.
 static REPAIRED: OnceLock<Instant> = OnceLock::new();
+/// When it tried that in vain.
+static TRIED: OnceLock<Instant> = OnceLock::new();
 
 /// This process has repaired page file, log or both.
 pub(crate) fn count() {
@@ -73,6 +77,9 @@ fn urls_of_others(members: &[Member], own: u64) -> Vec<String> {
 /// Looks after it as long as the member runs.
 pub async fn run(serving: Arc<Serving>) {
     let shared = &serving.shared;
+    let left = piecing::Scratch(shared.config.data_dir.join(state::SCRATCH_NAME));
+    // of a repair that was killed
+    let _ = tokio::task::spawn_blocking(move || drop(left)).await;
     let (mut written, mut met, mut told) = (written_down(&shared.config).unwrap_or_default(), None, false);
     while !shared.is_stopping() {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -91,7 +98,8 @@ pub async fn run(serving: Arc<Serving>) {
         }
         let Some(why) = shared.damage().or_else(|| shared.node.scrub_damage()) else { continue };
         let turn = *met.get_or_insert_with(Instant::now) + TURN * u32::try_from(place).unwrap_or(0);
-        if members.len() < 2 || Instant::now() < turn || was_just_repaired() {
+        let has_just_tried = TRIED.get().is_some_and(|at| at.elapsed() < AGAIN_AFTER);
+        if members.len() < 2 || has_just_tried || Instant::now() < turn || was_just_repaired() {
             continue;
         }
         let asking = Arc::clone(shared);
@@ -104,10 +112,13 @@ pub async fn run(serving: Arc<Serving>) {
     }
 }
 
-/// Whether every other member can be reached: together they go on without this one.
+/// Whether every other member can be reached: together they go on without this one, or they wait for it to be whole.
 fn all_answer(shared: &Shared, members: &[Member]) -> bool {
     let caller = shared.papers.caller.as_ref();
-    let answers = |url: &String| ask(url, caller, "/members", "").is_ok_and(|answer| answer.status == 200);
+    let answers = |url: &String| {
+        ask(url, caller, "/members", "")
+            .is_ok_and(|answer| answer.status == 200 || answer.header(state::STUCK).is_some())
+    };
     let mut others = members.iter().filter(|member| member.id != shared.member_id);
     others.all(|member| member.peer_urls.iter().any(answers))
 }
@@ -161,7 +172,7 @@ pub fn begin(config: &Config) -> Result<(), String> {
     for (name, must) in [(STRAYED_NAME, true), (NOTE_NAME, false)] {
         let note = config.data_dir.join(name);
         let Ok(why) = std::fs::read_to_string(&note) else { continue };
-        match take_state(config, &why, PATIENCE[0]) {
+        match take_state(config, &why, if must { Own::Wrong } else { Own::Damaged }) {
             Err(error) if must => {
                 return Err(format!(
                     "{why}; no other member gave its state: {error}. Start the others, then this one"
@@ -170,6 +181,7 @@ pub fn begin(config: &Config) -> Result<(), String> {
             Err(error) => {
                 tracing::warn!(
                     error,
+                    "next-step" = IF_NOBODY_HAS_IT,
                     "no other member gave its state: this one starts with its damaged page file"
                 );
             }
@@ -198,8 +210,12 @@ pub fn helps_start(config: &Config, error: &StartError) -> bool {
     if !is_of_data(config, error) || others(config).is_empty() {
         return false;
     }
-    let taken = take_state(config, &error.to_string(), PATIENCE[1]);
-    taken.inspect_err(|error| tracing::warn!(error, "no other member gave its state")).is_ok()
+    let taken = take_state(config, &error.to_string(), Own::Unusable);
+    taken
+        .inspect_err(|error| {
+            tracing::warn!(error, "next-step" = IF_NOBODY_HAS_IT, "no other member gave its state")
+        })
+        .is_ok()
 }
 
 /// Where the others were found last, as far as that was written down.
@@ -217,38 +233,19 @@ fn others(config: &Config) -> Vec<String> {
     })
 }
 
-/// Fetches the state of whichever other member gives it, to where the next start finds it.
-fn take_state(config: &Config, why: &str, patience: Duration) -> Result<(), String> {
+/// Puts a whole state where the next start finds it.
+fn take_state(config: &Config, why: &str, own: Own) -> Result<(), String> {
     let others = others(config);
     tracing::warn!(
         damage = why,
         others = others.join(","),
         "the page file is damaged: taking the state of another member in its place"
     );
-    let directory = DataDirectory::open(config).map_err(|refusal| refusal.to_string())?;
-    let papers = Papers::open(config)?;
-    let began = Instant::now();
-    loop {
-        match fetch(&others, papers.caller.as_ref(), &directory.image()) {
-            Ok((from, bytes)) => {
-                tracing::info!(from, bytes, took = ?began.elapsed(), "fetched the state of another member");
-                count();
-                REPAIRED.get_or_init(Instant::now);
-                return Ok(());
-            }
-            Err(error) if began.elapsed() >= patience => return Err(error),
-            Err(_) => std::thread::sleep(PAUSE),
-        }
+    if let Err(error) = state::take(config, &others, own) {
+        TRIED.get_or_init(Instant::now);
+        return Err(error.to_string());
     }
-}
-
-fn fetch(others: &[String], caller: Option<&Caller>, image: &Path) -> Result<(String, u64), String> {
-    let mut said = "no other member is known".to_owned();
-    for url in others {
-        match fetching::fetch(url, caller, image, Pace::Quickly, &|| true) {
-            Ok(bytes) => return Ok((url.clone(), bytes)),
-            Err(error) => said = format!("{url}: {error}"),
-        }
-    }
-    Err(said)
+    count();
+    REPAIRED.get_or_init(Instant::now);
+    Ok(())
 }

@@ -17,6 +17,7 @@ use coffer_engine::store::StoreOptions;
 use coffer_engine::wal::{WalOptions, is_begun, owner_of};
 use coffer_raftlog::error::Error;
 use coffer_raftlog::offline::Stopped;
+use std::fs::File;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -29,6 +30,39 @@ pub(super) static COMMAND: Command = Command {
     variables: None,
 };
 
+/// The files of a member that does not run, and cannot while this lives.
+pub(super) struct Found {
+    pub(super) pages: StoreOptions,
+    pub(super) wal: WalOptions,
+    _lock: Option<File>,
+}
+
+impl Found {
+    pub(super) fn at(from: &Path, log: Option<&Path>) -> Result<Found, Failure> {
+        let _lock = check::lock(from).map_err(|failure| Failure { code: FAILED, ..failure })?;
+        let pages = from.join(PAGE_FILE_NAME);
+        let log = log.map_or_else(|| from.join(WAL_DIR_NAME), Path::to_owned);
+        let mark = owner_of(&log).map_err(failed)?.or_else(|| stored_owner(&pages).ok().flatten());
+        let mark = mark.ok_or_else(|| {
+            Failure::new(FAILED, format!("{} has neither a page file nor a log of coffer", from.display()))
+        })?;
+        Ok(Found { pages: StoreOptions::new(pages, mark), wal: WalOptions::new(log, mark, 0), _lock })
+    }
+
+    /// Why they may not be all that was acknowledged, though they are whole.
+    pub(super) fn doubt(&self) -> Option<Error> {
+        let log = &self.wal.dir;
+        if !is_begun(log) {
+            return Some(Error::Unusable(format!(
+                "there is no log in {}; --from-wal-dir names its place",
+                log.display()
+            )));
+        }
+        let has_strayed = self.pages.path.with_file_name(STRAYED_NAME).exists();
+        has_strayed.then(|| Error::Unusable("this member's data are not those of most members".to_owned()))
+    }
+}
+
 /// Runs it.
 pub(super) fn run(arguments: &Arguments) -> Outcome {
     let from =
@@ -37,30 +71,15 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
         .path("data-dir")
         .ok_or_else(|| Failure::new(BAD_ARGUMENTS, "--data-dir must name the directory to be made"))?;
     let places = Places::of(to, arguments.path("wal-dir"))?;
-    let _lock = check::lock(from).map_err(|failure| Failure { code: FAILED, ..failure })?;
-    let pages = from.join(PAGE_FILE_NAME);
-    let log = arguments.path("from-wal-dir").map_or_else(|| from.join(WAL_DIR_NAME), Path::to_owned);
-    let mark = owner_of(&log).map_err(failed)?.or_else(|| stored_owner(&pages).ok().flatten());
-    let mark = mark.ok_or_else(|| {
-        Failure::new(FAILED, format!("{} has neither a page file nor a log of coffer", from.display()))
-    })?;
+    let found = Found::at(from, arguments.path("from-wal-dir"))?;
     super::log_to_stderr()?;
-    let (mut disk, removed) = (open_disk()?, alone::removed(&pages).map_err(failed)?);
-    let stopped =
-        Stopped::read(disk.as_mut(), &StoreOptions::new(pages, mark), &WalOptions::new(log.clone(), mark, 0));
-    let mut stopped = stopped.map_err(Failure::of)?;
-    if !is_begun(&log) {
-        stopped.damage = Some(Error::Unusable(format!(
-            "there is no log in {}; --from-wal-dir names its place",
-            log.display()
-        )));
-    } else if from.join(STRAYED_NAME).exists() {
-        stopped.damage = Some(Error::Unusable("this member's data are not those of most members".to_owned()));
-    }
+    let (mut disk, removed) = (open_disk()?, alone::removed(&found.pages.path).map_err(failed)?);
+    let mut stopped = Stopped::read(disk.as_mut(), &found.pages, &found.wal).map_err(Failure::of)?;
+    stopped.damage = found.doubt().or(stopped.damage);
     let staging = Staging::begin(&places)?;
     let member = staging.data_dir.join(MEMBER_NAME);
     let wal_dir = arguments.path("wal-dir").map_or_else(|| member.join("wal"), |_| staging.wal_dir.clone());
-    let ids = u128::from_be_bytes(mark);
+    let ids = u128::from_be_bytes(found.pages.owner);
     let owner = Owner { cluster: (ids >> 64) as u64, member: ids as u64 };
     let alone = arguments.boolean("force-new-cluster");
     let bytes = export(&mut stopped, (owner, removed), alone, &member, &wal_dir).map_err(Failure::of)?;

@@ -4,6 +4,7 @@
 //! coffer snapshot save FILE      asks a running member for an image (as etcdctl does)
 //! coffer snapshot status FILE    checks an image and tells what it holds (as etcdutl does)
 //! coffer snapshot restore FILE   makes a data directory of it (as etcdutl does)
+//! coffer snapshot salvage FILE   makes one of what is left in damaged data directories
 //! coffer member COMMAND          shows and changes the members of a running cluster
 //! coffer auth recover            gives root a new password, by whoever owns a member's data
 //! coffer check DIR               checks a data directory that no member is using
@@ -25,6 +26,7 @@ mod part_file;
 mod print;
 mod recover;
 mod restore;
+mod salvage;
 mod save;
 mod staging;
 mod status;
@@ -97,6 +99,7 @@ const SNAPSHOT: Group = Group {
     about: "Manages snapshots of a member",
     subs: &[
         Sub { name: "restore", command: &restore::COMMAND, run: restore::run, bad_flags: FAILED },
+        Sub { name: "salvage", command: &salvage::COMMAND, run: salvage::run, bad_flags: FAILED },
         Sub { name: "save", command: &save::COMMAND, run: save::run, bad_flags: FAILED },
         Sub { name: "status", command: &status::COMMAND, run: status::run, bad_flags: FAILED },
     ],

@@ -22,6 +22,7 @@ Commands:
   coffer snapshot save      Store a backup of a running member in a file
   coffer snapshot status    Check a backup and say what is in it
   coffer snapshot restore   Make a data directory of a backup
+  coffer snapshot salvage   Make a backup of what is left in damaged data
   coffer member [command]   Show and change the members of a running cluster
   coffer auth recover       Give root a new password, as the owner of a member's data
   coffer check              Check a data directory that no member is using

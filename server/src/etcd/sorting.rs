@@ -3,10 +3,10 @@
 //!
 //! ```text
 //! file     MAIN.SUB, the last revision in it; it has its name once it is whole
-//! version  length:u32 | CRC:u32 | revision as in the database | 1 for a tombstone, else 0 | key and value as there
+//! version  length:u32 | CRC:u32 | what `put_version` writes
 //! ```
 
-use super::{REVISION_BYTES, revision, version};
+use super::{put_version, read_version};
 use crate::files::{self, failed};
 use bytes::Bytes;
 use coffer_engine::error::Fault;
@@ -58,11 +58,9 @@ impl Sorting {
         })
     }
 
-    pub(crate) fn add(&mut self, Version { revision, kv, tombstone }: &Version) -> Result<(), Fault> {
+    pub(crate) fn add(&mut self, version @ Version { revision, kv, .. }: &Version) -> Result<(), Fault> {
         let begin = self.bytes.len();
-        revision.encode(false, &mut self.bytes);
-        self.bytes.push((*tombstone).into());
-        kv.encode(&mut self.bytes);
+        put_version(version, &mut self.bytes);
         let listed = (kv.key[..].into(), begin..self.bytes.len());
         self.weight += 2 * size_of_val(&listed) + kv.key.len() + listed.1.len();
         self.unsorted.push(listed);
@@ -134,15 +132,7 @@ fn read(file: &mut BufReader<File>) -> io::Result<Option<Version>> {
     let [length, crc] = numbers.map(u32::from_le_bytes);
     let mut bytes = Vec::with_capacity(BUFFER_BYTES.min(length as usize));
     file.take(length.into()).read_to_end(&mut bytes)?;
-    let whole = Some(Bytes::from(bytes))
-        .filter(|bytes| bytes.len() > REVISION_BYTES && crc32fast::hash(bytes) == crc);
-    let found = whole.and_then(|bytes| {
-        version(
-            revision(&bytes[..REVISION_BYTES])?.0,
-            bytes[REVISION_BYTES] == 1,
-            bytes.slice(REVISION_BYTES + 1..),
-        )
-    });
+    let found = if crc32fast::hash(&bytes) == crc { read_version(&bytes.into()) } else { None };
     found.map(Some).ok_or_else(|| io::Error::other("it is not what was written there"))
 }
 

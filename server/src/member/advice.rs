@@ -35,8 +35,8 @@ impl Place {
                 .to_owned();
         }
         format!(
-            "all other requests go on: copy what can be read, stop the member, run '{}', then restore a backup (coffer \
-             snapshot restore)",
+            "all other requests go on: stop the member, run '{}', then restore a backup (coffer snapshot restore), or one \
+             of what is left (coffer snapshot salvage)",
             self.check()
         )
     }
@@ -59,7 +59,7 @@ impl Place {
                 format!("put the right one back, or {restore}")
             }
             Error::Fault(Fault::Corrupt { .. }) | Error::EntriesMissing { .. } | Error::Damaged(_) => {
-                format!("'{}' tells all that is damaged; then {restore}", self.check())
+                format!("'{}' tells all that is damaged; then {restore}, or one of what is left (coffer snapshot salvage)", self.check())
             }
             Error::Fault(Fault::Io { source, .. }) => io_step(source)?.to_owned(),
             Error::Strayed { .. } => {

@@ -76,6 +76,12 @@ impl Pace {
 }
 
 pub(super) async fn send(serving: Arc<Serving>, asked: Asked) -> HttpAnswer {
+    if let Some(damage) = serving.shared.damage() {
+        return HttpAnswer {
+            status: "410 Gone",
+            ..unavailable(&format!("its page file is damaged: {damage}"))
+        };
+    }
     let sent = match snapshot_stream(Arc::clone(&serving.shared), WantedSnapshot::ByMember(asked.part)).await
     {
         Ok(sent) => sent,

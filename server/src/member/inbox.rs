@@ -11,6 +11,7 @@ use crate::peers::{HttpAnswer, Inbox, Request};
 use crate::portions::users;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::maintenance_server::Maintenance as _;
+use crate::repair::pieces;
 use crate::rpc::MaintenanceService;
 use crate::serving::Serving;
 use crate::{fetching, http, portions};
@@ -70,6 +71,7 @@ impl Inbox for ToNode {
             users::TARGET,
             fetching::TARGET,
             choosing::TARGET,
+            pieces::TARGET,
         ];
         if !known.contains(&path) {
             return HttpAnswer::not_found();
@@ -84,6 +86,7 @@ impl Inbox for ToNode {
                 HttpAnswer::text("200 OK", JSON, version)
             }
             "/members" => HttpAnswer::text("200 OK", JSON, members_body(&reader.members())),
+            pieces::TARGET => pieces::answer(reader, request),
             choosing::TARGET => {
                 let (cluster, at, runs) =
                     (reader.cluster_id(), reader.position(), self.tasks.get().is_some());

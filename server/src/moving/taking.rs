@@ -26,7 +26,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Pages that may wait in memory to be written.
-const DIRTY_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const DIRTY_BYTES_MAX: u64 = 128 << 20;
 /// Versions, and bytes of them, that are taken in before pages are written.
 const BATCH_VERSIONS: usize = 1_000;
 const BATCH_BYTES: u64 = 4 << 20;
@@ -64,6 +64,16 @@ pub(crate) fn take(
     }
     taking.entries(entries)?;
     Ok(taking.store)
+}
+
+/// Lets a store that is being filled write pages, and waits while too many are in memory.
+pub(crate) fn write_some(
+    store: &mut Store,
+    disk: &mut dyn Disk,
+    clock: &mut dyn FnMut() -> Micros,
+) -> Moved<()> {
+    keep_writing(store, disk, DIRTY_BYTES_MAX, 0, clock)?;
+    store.no_room().map_or(Ok(()), |full| Err(full.into()))
 }
 
 fn weight(version: &Version) -> u64 {
@@ -202,7 +212,6 @@ impl Taking<'_> {
     }
 
     fn write(&mut self) -> Moved<()> {
-        keep_writing(&mut self.store, self.disk, DIRTY_BYTES_MAX, 0, self.clock)?;
-        self.store.no_room().map_or(Ok(()), |full| Err(full.into()))
+        write_some(&mut self.store, self.disk, self.clock)
     }
 }

@@ -1,9 +1,10 @@
 //! A member of several whose page file is damaged or lost repairs it from the others, without anybody's help.
 
-use crate::binary::{SIGKILL, SIGTERM};
+use crate::binary::{Process, SIGKILL, SIGTERM};
+use crate::check_cli::told;
 use crate::cluster::{Cluster, POLL, put_in_the_end};
 use crate::damage::metric;
-use crate::support::{Client, put, range, run, soon};
+use crate::support::{Client, keys, put, range, run, soon};
 use crate::users::Manager;
 use coffer_engine::disk::{DiskIo, open_disk};
 use coffer_engine::wal::{LogEntry, NewBatch, Wal, WalOptions, owner_of};
@@ -230,6 +231,144 @@ fn a_member_that_cannot_apply_an_entry_for_damage_starts_again_with_a_whole_page
         .await;
         cluster.leader().await;
         cluster.compare().await;
+    });
+}
+
+/// All three stand still, with everything in their page files and the first half of the keys below the compaction revision.
+async fn at_rest() -> (Cluster, u32) {
+    let mut cluster = filled().await;
+    let mut client = cluster.client(cluster.leader().await).await;
+    client.lease.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 9_000 }).await.unwrap();
+    client.kv.put(pb::PutRequest { lease: 7, ..put("leased", "v") }).await.unwrap();
+    client.compact(KEYS as i64 / 2).await.unwrap();
+    client.put("last", "v").await;
+    for member in 0..3 {
+        cluster.gets(member, "last").await;
+        cluster.client(member).await.maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap();
+    }
+    let hash = hash_at_rest(&mut client).await.unwrap();
+    (0..3).for_each(|member| cluster.end(member, SIGKILL));
+    (cluster, hash)
+}
+
+async fn hash_at_rest(client: &mut Client) -> Option<u32> {
+    let request = pb::HashKvRequest { revision: KEYS as i64 + 3 };
+    client.maintenance.hash_kv(request).await.ok().map(|told| told.into_inner().hash)
+}
+
+/// Whoever is asked for the hash meets its damage.
+async fn all_have_again(cluster: &Cluster, hash: u32) {
+    for member in 0..3 {
+        let mut client = cluster.lasting_client(member);
+        soon(async {
+            while hash_at_rest(&mut client).await != Some(hash) {
+                tokio::time::sleep(POLL).await;
+            }
+        })
+        .await;
+    }
+    let mut client = cluster.client(cluster.leader().await).await;
+    let lease = client
+        .lease
+        .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: true })
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!((lease.granted_ttl, lease.keys), (9_000, vec!["leased".into()]));
+    cluster.compare().await;
+}
+
+fn wound_each_differently(cluster: &Cluster) {
+    for (member, keys) in [[50, 100, 400], [100, 150, 450], [150, 400, 450]].into_iter().enumerate() {
+        assert!(keys.into_iter().all(|key| wound(&cluster.page_file(member), key)));
+    }
+}
+
+#[test]
+fn members_that_are_all_damaged_piece_their_state_together() {
+    run(async {
+        let (mut cluster, hash) = at_rest().await;
+        wound_each_differently(&cluster);
+        cluster.start_missing(&FLAGS);
+        all_have_again(&cluster, hash).await;
+    });
+}
+
+#[test]
+fn also_when_none_of_them_runs() {
+    run(async {
+        let (mut cluster, hash) = at_rest().await;
+        wound_each_differently(&cluster);
+        (0..3).for_each(|member| {
+            std::fs::write(cluster.page_file(member).with_file_name("damaged"), "met").unwrap()
+        });
+        cluster.start_missing(&FLAGS);
+        all_have_again(&cluster, hash).await;
+    });
+}
+
+#[test]
+fn two_that_are_damaged_do_not_wait_for_a_third_that_waits_for_them() {
+    run(async {
+        let (mut cluster, hash) = at_rest().await;
+        assert!(wound(&cluster.page_file(0), 100) && wound(&cluster.page_file(1), 400));
+        std::fs::remove_file(cluster.page_file(2)).unwrap();
+        cluster.start_missing(&FLAGS);
+        all_have_again(&cluster, hash).await;
+    });
+}
+
+#[test]
+fn the_state_of_one_that_is_not_as_far_is_brought_there_by_the_log() {
+    run(async {
+        let mut cluster = filled().await;
+        let leader = cluster.leader().await;
+        let [late, gone] = [1, 2].map(|next| (leader + next) % 3);
+        cluster.gets(late, &key(KEYS - 1)).await;
+        cluster.end(late, SIGTERM);
+        let mut client = cluster.client(leader).await;
+        client.put("later", "v").await;
+        client.maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap();
+        client.put("names the checkpoint", "v").await;
+        cluster.end(gone, SIGKILL);
+        cluster.end(leader, SIGKILL);
+        std::fs::remove_file(cluster.page_file(leader)).unwrap();
+        cluster.start_missing_but(gone, &FLAGS);
+        cluster.gets(late, "names the checkpoint").await;
+        cluster.leader().await;
+        cluster.compare().await;
+    });
+}
+
+#[test]
+fn what_no_member_has_is_named_and_all_else_is_salvaged() {
+    run(async {
+        let (cluster, hash) = at_rest().await;
+        wound_each_differently(&cluster);
+        let [a, b, c] =
+            [0, 1, 2].map(|member| cluster.page_file(member).parent().unwrap().display().to_string());
+        let salvaged = async |directories: &[&str]| {
+            let place = tempfile::tempdir().unwrap();
+            let (code, out, err) =
+                told(place.path(), &[&["snapshot", "salvage", "left.db"], directories].concat());
+            assert_eq!(place.path().read_dir().unwrap().count(), 1, "{out}{err}");
+            assert_eq!(
+                told(place.path(), &["snapshot", "restore", "left.db", "--data-dir=default.coffer"]).0,
+                0
+            );
+            let process = Process::start(place.path(), &[]);
+            let mut client = Client::connect(&process.endpoint).await;
+            (code, out, keys(&client.range(range("key/", "key0")).await), hash_at_rest(&mut client).await)
+        };
+        let (code, out, _, found) = salvaged(&[&a, &b, &c]).await;
+        assert_eq!((code, found), (0, Some(hash)), "{out}");
+
+        let (code, out, left, _) = salvaged(&[&a, &b]).await;
+        let lost: Vec<usize> = (0..KEYS).filter(|number| !left.contains(&key(*number))).collect();
+        assert!(code == 3 && lost.contains(&100) && lost.len() <= 3, "{out}{lost:?}");
+        let [_, from, _, behind, count] = out.split('"').collect::<Vec<_>>()[..] else { panic!("{out}") };
+        assert_eq!(Vec::from_iter((0..KEYS).filter(|number| (from..behind).contains(&&*key(*number)))), lost);
+        assert!(count.contains(&format!("Lost: {} keys", lost.len())), "{out}");
     });
 }
 
