@@ -39,9 +39,10 @@ ln -s "$etcd/etcdctl" "$etcd/etcdutl" "$work/bin/"
 cp -r "$tests/fixtures" "$work/fixtures"
 
 # What needs more than is there is left out by name:
-# - the JSON gateway, proxies, discovery, downgrades, locks by RPC;
+# - proxies and downgrades;
 # - failpoints inside the server, which skip themselves with etcd's own release, too;
 # - a bbolt file in the data directory: TestForceNewCluster_*, TestPeriodicCheckDetectsCorruption;
+# - TestCurlV3MaintenanceMoveleader: it asks any of three members for what only the leader says;
 # - TestCtlV3GetFormat: it knows the bytes of one cluster's id.
 common='^(TestAuth[A-Z].*|TestUser.*|TestRole.*|TestRootRole|TestAlarm|TestAlarmlistOnMemberRestart|TestCompact|TestDefragOnline|TestEndpoint.*|TestVerifyHashKV.*|TestKV.*|TestLease.*'
 common+='|TestMember.*|TestStatus|TestTxn.*|TestWaitLeader.*|TestWatch)$'
@@ -61,9 +62,11 @@ e2e+='|TestGracefulShutdown|TestHTTPHealthHandler|TestHTTPLivezReadyzHandler|Tes
 e2e+='|TestServerJsonLogging|TestV3Metrics(Secure|Insecure)|TestV3LearnerMetric.*|TestNoMetricsMissing|TestTxnRangeConsistency'
 e2e+='|TestCurlWatchIssue19509|TestWatchDelay.*|TestDeleteEventDrop_Issue18089'
 e2e+='|TestStartWatcherFromCompactedRevision'
+e2e+='|TestCurlV3.*|TestConnectionMultiplexing|Test(TLS)?ClusterOf.UsingV3Discovery.*'
+e2e+='|TestCtlV3GetRevokedCRL|TestConnectionRejectMessage|TestWarningApplyDuration'
 e2e+=')$'
 # cases of these, by name
-left_out='.*/(corrupt)'
+left_out='.*/(corrupt)|TestCurlV3Maintenance(Downgrade|Moveleader)'
 robustness='^TestRobustnessExploratory$/.*/^ClusterOfSize(1|3)$'
 
 # run NAME EXPRESSION [OPTIONS]

@@ -21,7 +21,7 @@ while (($#)); do
         *) targets+=("$1"); shift ;;
     esac
 done
-((${#targets[@]})) || targets=(wal_read page_decode store_vs_model simulation command_decode credentials grpc_request etcd_database etcd_log)
+((${#targets[@]})) || targets=(wal_read page_decode store_vs_model simulation command_decode credentials grpc_request gateway_json etcd_database etcd_log)
 
 if ! cargo fuzz --version >/dev/null 2>&1; then
     cargo install cargo-fuzz --version 0.13.2 --locked

@@ -10,6 +10,9 @@ const FILES: [&str; 6] =
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(FILES, [Path::new("proto")])?;
+    // for the JSON gateway, without the comments
+    let bare = protox::Compiler::new(["proto"])?.open_files(FILES)?.encode_file_descriptor_set();
+    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("descriptors"), bare)?;
     tonic_prost_build::configure()
         .bytes(".")
         .build_client(true)

@@ -336,7 +336,8 @@ pub async fn serve(accepted: Accepted, doors: Arc<Doors>, protocol: Arc<Terms>, 
         Kind::Metrics => &doors.metrics,
     };
     let Stream { socket, tls, user, from } = accepted.stream;
-    let door = door.of_connection(tls.is_some(), user, from);
+    let counted = Arc::new(accepted.counted);
+    let door = door.of_connection(tls.is_some(), user, from, Arc::clone(&counted) as _);
     let result = match socket {
         Socket::Tcp(socket) => match TcpStream::from_std(socket) {
             Ok(socket) => speak_on(socket, tls, door, &protocol, stop).await,
@@ -350,7 +351,7 @@ pub async fn serve(accepted: Accepted, doors: Arc<Doors>, protocol: Arc<Terms>, 
     if let Err(error) = result {
         tracing::debug!(error = %error, "a client connection ended with an error");
     }
-    drop(accepted.counted);
+    drop(counted);
 }
 
 async fn speak_on<S>(
@@ -387,7 +388,7 @@ where
     if spoken == Spoken::Http2 {
         return http2::speak(socket, door, (&protocol.http2, protocol.patience), heard, stop).await;
     }
-    let mut connection = pin!(protocol.http1.serve_connection(TokioIo::new(socket), door));
+    let mut connection = pin!(protocol.http1.serve_connection(TokioIo::new(socket), door).with_upgrades());
     tokio::select! {
         result = connection.as_mut() => return Ok(result?),
         _ = stop.wait_for(|stop| *stop) => {}

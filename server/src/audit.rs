@@ -143,7 +143,14 @@ impl OfStream {
 
 /// Whether somebody was refused for who he is.
 fn is_denial(code: Code, why: &str) -> bool {
-    let others = [Error::UserEmpty, Error::AuthFailed, Error::NoPasswordUser, Error::AuthOldRevision];
+    let others = [
+        Error::UserEmpty,
+        Error::AuthFailed,
+        Error::NoPasswordUser,
+        Error::AuthOldRevision,
+        Error::PermissionDenied,
+        Error::InvalidAuthToken,
+    ];
     matches!(code, Code::PermissionDenied | Code::Unauthenticated)
         || others.iter().any(|error| error.text() == why)
 }

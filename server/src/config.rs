@@ -19,11 +19,13 @@
 
 mod begin;
 mod credentials;
+mod discovery;
 mod file;
 mod flags;
 mod gates;
 mod help;
 mod nearest;
+mod secrets;
 mod settings;
 mod table;
 mod tls;
@@ -31,8 +33,11 @@ mod validate;
 pub(crate) mod value;
 mod yaml;
 
+pub use discovery::Discovery;
 pub(crate) use help::COMMANDS;
 pub(crate) use nearest::nearest;
+pub use secrets::shown_arguments;
+pub(crate) use validate::first_members;
 
 use crate::audit::AuditOptions;
 use crate::jwt::JwtOptions;
@@ -146,6 +151,8 @@ pub struct LogConfig {
     pub format: LogFormat,
     /// Every one of these gets every line.
     pub outputs: Vec<LogOutput>,
+    /// What becomes of a file that is full, if anything does.
+    pub rotation: Option<crate::logging::Rotation>,
 }
 
 /// How much `/metrics` tells.
@@ -284,6 +291,8 @@ pub struct Config {
     pub initial_cluster: Result<Vec<InitialMember>, String>,
     /// Goes into the cluster's id.
     pub initial_cluster_token: String,
+    /// Where the first members are looked up instead.
+    pub discovery: Option<Discovery>,
     /// The client URLs told to clients, sorted.
     pub advertise_client_urls: Vec<Url>,
     /// How long one of several members waits until the cluster knows it before it serves clients all the same.
@@ -308,6 +317,10 @@ pub struct Config {
     pub auth_token_ttl: Duration,
 
     // Access over HTTP.
+    /// Whether the rpcs are served in JSON.
+    pub grpc_gateway: bool,
+    /// Bytes of large answers that may wait there for their clients.
+    pub gateway_answer_bytes_max: usize,
     /// Origins whose scripts may use the HTTP endpoints.
     pub cors: Allowed,
     /// Names by which HTTP clients may address this server.

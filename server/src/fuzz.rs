@@ -70,6 +70,28 @@ pub fn credentials(input: &[u8]) {
     }
 }
 
+/// A byte that chooses a route of the JSON gateway, and a body. How many requests are in it.
+///
+/// # Panics
+/// An object does not end where serde_json says.
+pub fn gateway_json(input: &[u8]) -> usize {
+    use crate::gateway::{json, objects::Objects, routes::ROUTES};
+    let Some((route, body)) = input.split_first() else { return 0 };
+    let (mut objects, mut requests) = (Objects::new(usize::MAX), 0);
+    objects.add(body);
+    let mut values = serde_json::Deserializer::from_slice(body).into_iter::<serde_json::Value>();
+    loop {
+        let found = objects.next().ok().flatten();
+        if let Some(Ok(value @ serde_json::Value::Object(_))) = values.next() {
+            assert_eq!(found.as_ref().and_then(|found| serde_json::from_slice(found).ok()), Some(value));
+        }
+        match found.map(|found| json::request(ROUTES[usize::from(*route) % ROUTES.len()].1, &found)) {
+            Some(Ok(_)) => requests += 1,
+            _ => return requests,
+        }
+    }
+}
+
 /// A database of etcd: what is taken in of it breaks no rule of the store. How many versions that were, if it was whole.
 ///
 /// # Panics

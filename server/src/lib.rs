@@ -22,11 +22,14 @@
 //! | [`compactor`] | compaction by period and by revision |
 //! | `etcd`, `moving` | etcd's files; from them to coffer's, and back |
 //! | [`cli`] | sub-commands: backup, restore, check, import, export, migrate |
+//! | [`calling`] | a client of other clusters |
+//! | `gateway` | the rpcs in JSON |
 //! | [`http`] | health, version, metrics |
 //! | [`metrics`], [`logging`] | what an operator sees, under etcd's names |
 
 pub mod accept;
 pub mod audit;
+pub mod calling;
 pub mod catch_up;
 pub mod cli;
 pub mod compactor;
@@ -35,6 +38,7 @@ pub mod config;
 mod etcd;
 mod fetching;
 mod files;
+mod gateway;
 pub mod http;
 pub mod jwt;
 pub mod logging;

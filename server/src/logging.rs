@@ -17,14 +17,17 @@
 //! Code logs by way of `tracing`'s macros. A field that is a list or an object goes through [`json`].
 
 mod line;
+mod rotation;
 mod subscriber;
 
 pub(crate) use line::timestamp;
 pub use line::{FIELD_BYTES_MAX, json};
+pub use rotation::Rotation;
 
 use crate::config::{Failure, LogConfig, LogFormat, LogLevel, LogOutput, Note, NoteLevel};
 use line::Line;
 use parking_lot::Mutex;
+use rotation::Rotating;
 use serde_json::Value;
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -40,6 +43,7 @@ enum Output {
     Stderr,
     Stdout,
     File(File),
+    Rotating(Rotating),
 }
 
 impl Output {
@@ -49,6 +53,7 @@ impl Output {
             Output::Stderr => is_window(std::io::stderr()),
             Output::Stdout => is_window(std::io::stdout()),
             Output::File(file) => is_window(file),
+            Output::Rotating(_) => false,
         }
     }
 
@@ -61,6 +66,7 @@ impl Output {
                 stdout.write_all(bytes).and_then(|()| stdout.flush())
             }
             Output::File(file) => file.write_all(bytes),
+            Output::Rotating(file) => file.write(bytes),
         };
     }
 }
@@ -86,12 +92,11 @@ impl Log {
         let open = |output: &LogOutput| match output {
             LogOutput::Stderr => Ok(Output::Stderr),
             LogOutput::Stdout => Ok(Output::Stdout),
-            LogOutput::File(path) => OpenOptions::new()
-                .create(true)
-                .append(true)
-                .open(path)
-                .map(Output::File)
-                .map_err(|error| format!("open sink {:?}: {error}", path.display().to_string())),
+            LogOutput::File(path) => match config.rotation {
+                Some(rule) => Rotating::open(path, rule).map(Output::Rotating),
+                None => OpenOptions::new().create(true).append(true).open(path).map(Output::File),
+            }
+            .map_err(|error| format!("open sink {:?}: {error}", path.display().to_string())),
         };
         let with_form = |output: Output| {
             let columns = match config.format {

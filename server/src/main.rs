@@ -46,7 +46,7 @@ fn run(config: Config) -> ExitCode {
         eprintln!("{error}");
         return ExitCode::FAILURE;
     }
-    let args: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let args = config::shown_arguments(std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()));
     tracing::info!(args = ?logging::json(&args), "Running: ");
     logging::say_notes(&config.notes);
     take_file_size_limit_as_an_error();

@@ -25,6 +25,7 @@
 pub mod advice;
 pub(crate) mod alone;
 pub mod directory;
+mod discovery;
 pub(crate) mod first;
 pub mod identity;
 mod image;
@@ -374,11 +375,13 @@ fn start_log(
     let (cluster_id, own, members) = match written {
         Some((cluster_id, own)) => (cluster_id, own, First::members_of(&config)),
         None if config.joins => {
+            let config = discovery::find(&config).map_err(StartError::FirstStart)?;
             let (cluster_id, own) = join::join(&config, papers.caller.as_ref(), &directory.image())
                 .map_err(StartError::FirstStart)?;
             (cluster_id, own, Vec::new())
         }
         None => {
+            let config = discovery::find(&config).map_err(StartError::FirstStart)?;
             let first = First::of(&config).map_err(StartError::FirstStart)?;
             let caller = papers.caller.as_ref();
             match lost::known_at(&first, caller) {

@@ -3,6 +3,7 @@
 use crate::metrics::Method;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::request_op::Request;
+use crate::proto::{v3electionpb, v3lockpb};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -55,8 +56,12 @@ fn range(op: &'static str, key: Bytes, range_end: Bytes) -> Touched {
     Touched { op, key: Some(Text(key)), range_end, ..Touched::default() }
 }
 
+fn key(op: &'static str, key: Bytes) -> Touched {
+    range(op, key, Bytes::new())
+}
+
 fn put(put: pb::PutRequest) -> Touched {
-    Touched { lease: Some(put.lease).filter(|lease| *lease != 0), ..range("put", put.key, Bytes::new()) }
+    Touched { lease: Some(put.lease).filter(|lease| *lease != 0), ..key("put", put.key) }
 }
 
 fn txn(request: pb::TxnRequest, touched: &mut Vec<Touched>) {
@@ -112,7 +117,9 @@ pub(super) fn changes(method: Method) -> bool {
         | Method::RoleList
         | Method::HealthCheck
         | Method::HealthList
-        | Method::HealthWatch => false,
+        | Method::HealthWatch
+        | Method::Leader
+        | Method::Observe => false,
         Method::Put
         | Method::DeleteRange
         | Method::Txn
@@ -138,7 +145,12 @@ pub(super) fn changes(method: Method) -> bool {
         | Method::RoleAdd
         | Method::RoleDelete
         | Method::RoleGrantPermission
-        | Method::RoleRevokePermission => true,
+        | Method::RoleRevokePermission
+        | Method::Lock
+        | Method::Unlock
+        | Method::Campaign
+        | Method::Proclaim
+        | Method::Resign => true,
     }
 }
 
@@ -222,6 +234,14 @@ fn read(method: Method, message: Bytes) -> Option<Vec<Touched>> {
         Method::RoleRevokePermission => {
             let request = request!(AuthRoleRevokePermissionRequest);
             Touched { role: Some(request.role), ..range("revoke", request.key, request.range_end) }
+        }
+        Method::Lock => key("lock", v3lockpb::LockRequest::decode(message).ok()?.name),
+        Method::Unlock => key("delete", v3lockpb::UnlockRequest::decode(message).ok()?.key),
+        Method::Campaign => key("campaign", v3electionpb::CampaignRequest::decode(message).ok()?.name),
+        Method::Proclaim => key("put", v3electionpb::ProclaimRequest::decode(message).ok()?.leader?.key),
+        Method::Resign => key("delete", v3electionpb::ResignRequest::decode(message).ok()?.leader?.key),
+        Method::Leader | Method::Observe => {
+            key("leader", v3electionpb::LeaderRequest::decode(message).ok()?.name)
         }
         Method::LeaseLeases
         | Method::MemberList

@@ -203,6 +203,7 @@ fn log_to_stderr() -> Result<(), Failure> {
         level: LogLevel::Info,
         format: LogFormat::Console,
         outputs: vec![LogOutput::Stderr],
+        rotation: None,
     })
     .map_err(|text| Failure::new(FAILED, text))
 }

@@ -4,7 +4,7 @@
 //! after `=` only, so `--pre-vote false` leaves "false" over, which is then refused. `--` ends the flags.
 
 use super::flags::{self, Effect, Experimental, FLAGS, Flag, Group, Value, ValueKind};
-use super::{Failure, LogLevel, Note, NoteLevel, nearest, value};
+use super::{Failure, LogLevel, Note, NoteLevel, nearest, secrets, value};
 use std::collections::BTreeMap;
 
 /// Prefix of all environment variables.
@@ -176,7 +176,7 @@ impl Settings {
         for (key, text) in variables {
             let Some(name) = key.strip_prefix(PREFIX) else { continue };
             let name = name.to_ascii_lowercase().replace('_', "-");
-            let shown = || vec![("environment-variable", format!("{key}={text}"))];
+            let shown = || vec![("environment-variable", format!("{key}={}", secrets::shown(key, text)))];
             if key == "ETCD_VERSION" {
                 self.notes.push(warning(
                     "cannot set special environment variable".to_owned(),
@@ -205,7 +205,7 @@ impl Settings {
             self.notes.push(Note {
                 level: NoteLevel::Info,
                 message: "recognized and used environment variable".to_owned(),
-                fields: vec![("variable-name", key.clone()), ("variable-value", text.clone())],
+                fields: vec![("variable-name", key.clone()), ("variable-value", secrets::shown(key, text))],
             });
         }
         Ok(())

@@ -18,9 +18,7 @@ const NO_FILES: &str = "the page file holds one state, and the log's segments ar
 const OWN_TIMEOUTS: &str =
     "a silent connection between members is given up after 3 s, sooner than etcd allows";
 const NO_OWN_CALLS: &str = "coffer does not call its own client port";
-const NO_DISCOVERY: &str =
-    "discovery is not supported in this version, name the members in --initial-cluster";
-const NO_DISCOVERY_EFFECT: &str = "discovery is not supported in this version";
+const NO_V2_DISCOVERY: &str = "coffer has no v2 API: use --discovery-token and --discovery-endpoints";
 const NO_TRACING: &str = "distributed tracing is not supported in this version";
 const NO_V2: &str = "coffer has no v2 API";
 const OBSOLETE: &str = "it belongs to an older etcd and has no effect there either";
@@ -100,7 +98,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "map",
         Member,
         Warned(NO_BACKEND),
-        "ValueKind of bbolt's list of free pages.",
+        "Kind of bbolt's list of free pages.",
     ),
     flag(
         "backend-batch-interval",
@@ -154,14 +152,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Effective,
         "Set SO_REUSEADDR on listeners (coffer always does).",
     ),
-    flag(
-        "enable-grpc-gateway",
-        Bool,
-        "true",
-        Member,
-        Effective,
-        "Serve JSON under /v3 (not in this version).",
-    ),
+    flag("enable-grpc-gateway", Bool, "true", Member, Effective, "Serve the rpcs in JSON, too, below /v3."),
     flag(
         "raft-read-timeout",
         Duration,
@@ -219,52 +210,24 @@ pub(super) const FLAGS: &[Flag] = &[
         Effective,
         "This member's URLs for clients.",
     ),
-    flag(
-        "discovery-token",
-        Text,
-        "",
-        Clustering,
-        Refused(NO_DISCOVERY),
-        "Token of the cluster to be discovered.",
-    ),
-    flag(
-        "discovery-endpoints",
-        List,
-        "",
-        Clustering,
-        Refused(NO_DISCOVERY),
-        "Endpoints of the discovery service.",
-    ),
-    flag(
-        "discovery-dial-timeout",
-        Duration,
-        "2s",
-        Clustering,
-        Warned(NO_DISCOVERY_EFFECT),
-        "Discovery: time to connect.",
-    ),
+    flag("discovery-token", Text, "", Clustering, Effective, "Token of the cluster to be discovered."),
+    flag("discovery-endpoints", List, "", Clustering, Effective, "Endpoints of the discovery service."),
+    flag("discovery-dial-timeout", Duration, "2s", Clustering, Effective, "Discovery: time to connect."),
     flag(
         "discovery-request-timeout",
         Duration,
         "5s",
         Clustering,
-        Warned(NO_DISCOVERY_EFFECT),
+        Effective,
         "Discovery: time for a request.",
     ),
-    flag(
-        "discovery-keepalive-time",
-        Duration,
-        "2s",
-        Clustering,
-        Warned(NO_DISCOVERY_EFFECT),
-        "Discovery: time between pings.",
-    ),
+    flag("discovery-keepalive-time", Duration, "2s", Clustering, Effective, "Discovery: time between pings."),
     flag(
         "discovery-keepalive-timeout",
         Duration,
         "6s",
         Clustering,
-        Warned(NO_DISCOVERY_EFFECT),
+        Effective,
         "Discovery: time to wait for a ping's answer.",
     ),
     flag(
@@ -272,7 +235,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Bool,
         "true",
         Clustering,
-        Warned(NO_DISCOVERY_EFFECT),
+        Effective,
         "Discovery: connect without TLS.",
     ),
     flag(
@@ -280,22 +243,15 @@ pub(super) const FLAGS: &[Flag] = &[
         Bool,
         "false",
         Clustering,
-        Warned(NO_DISCOVERY_EFFECT),
+        Effective,
         "Discovery: do not verify the server.",
     ),
-    flag("discovery-cert", Text, "", Clustering, Warned(NO_DISCOVERY_EFFECT), "Discovery: certificate."),
-    flag("discovery-key", Text, "", Clustering, Warned(NO_DISCOVERY_EFFECT), "Discovery: key."),
-    flag(
-        "discovery-cacert",
-        Text,
-        "",
-        Clustering,
-        Warned(NO_DISCOVERY_EFFECT),
-        "Discovery: certificates of authorities.",
-    ),
-    flag("discovery-user", Text, "", Clustering, Warned(NO_DISCOVERY_EFFECT), "Discovery: user."),
-    flag("discovery-password", Text, "", Clustering, Warned(NO_DISCOVERY_EFFECT), "Discovery: password."),
-    flag("discovery", Text, "", Clustering, Refused(NO_DISCOVERY), "URL of a v2 discovery service."),
+    flag("discovery-cert", Text, "", Clustering, Effective, "Discovery: certificate."),
+    flag("discovery-key", Text, "", Clustering, Effective, "Discovery: key."),
+    flag("discovery-cacert", Text, "", Clustering, Effective, "Discovery: certificates of authorities."),
+    flag("discovery-user", Text, "", Clustering, Effective, "Discovery: user."),
+    flag("discovery-password", Text, "", Clustering, Effective, "Discovery: password."),
+    flag("discovery", Text, "", Clustering, Refused(NO_V2_DISCOVERY), "URL of a v2 discovery service."),
     flag(
         "discovery-fallback",
         Choice(&["exit", "proxy"]),
@@ -304,30 +260,9 @@ pub(super) const FLAGS: &[Flag] = &[
         Refused("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\""),
         "What to do when discovery fails.",
     ),
-    flag(
-        "discovery-proxy",
-        Text,
-        "",
-        Clustering,
-        Warned(NO_DISCOVERY_EFFECT),
-        "HTTP proxy to the discovery service.",
-    ),
-    flag(
-        "discovery-srv",
-        Text,
-        "",
-        Clustering,
-        Refused(NO_DISCOVERY),
-        "Domain whose SRV records name the members.",
-    ),
-    flag(
-        "discovery-srv-name",
-        Text,
-        "",
-        Clustering,
-        Refused(NO_DISCOVERY),
-        "Suffix of the SRV records' name.",
-    ),
+    flag("discovery-proxy", Text, "", Clustering, Warned(NO_V2), "HTTP proxy to the discovery service."),
+    flag("discovery-srv", Text, "", Clustering, Effective, "Domain whose SRV records name the members."),
+    flag("discovery-srv-name", Text, "", Clustering, Effective, "Suffix of the SRV records' name."),
     flag(
         "strict-reconfig-check",
         Bool,
@@ -591,22 +526,13 @@ pub(super) const FLAGS: &[Flag] = &[
         Effective,
         "Form of a line: json or console; if not given, console on a terminal.",
     ),
-    flag(
-        "enable-log-rotation",
-        Bool,
-        "false",
-        Logging,
-        Warned(
-            "log files are not rotated in this version; let another program rotate them by copying and truncating",
-        ),
-        "Rotate the log file.",
-    ),
+    flag("enable-log-rotation", Bool, "false", Logging, Effective, "Rotate the log file."),
     flag(
         "log-rotation-config-json",
         Text,
         "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}",
         Logging,
-        Warned("log files are not rotated in this version"),
+        Effective,
         "How to rotate the log file.",
     ),
     flag(
@@ -763,6 +689,14 @@ pub(super) const FLAGS: &[Flag] = &[
         Coffer,
         Effective,
         "Undelivered bytes held for one watch stream; beyond it is served from history.",
+    ),
+    flag(
+        "gateway-answer-bytes-max",
+        UINT,
+        "268435456",
+        Coffer,
+        Effective,
+        "Bytes of large answers of the JSON gateway that may wait for their clients.",
     ),
     flag(
         "snapshot-timeout",

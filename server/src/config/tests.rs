@@ -380,13 +380,7 @@ fn what_is_wrong_with_the_first_members_is_kept_for_a_first_start() {
 
 #[test]
 fn what_would_weaken_security_durability_or_membership_is_refused() {
-    for line in [
-        "--discovery=http://x:1",
-        "--discovery-token=a",
-        "--discovery-endpoints=a",
-        "--discovery-srv=a",
-        "--proxy=on",
-    ] {
+    for line in ["--discovery=http://x:1", "--proxy=on"] {
         let failure = failure(line);
         assert_eq!(failure.exit_code, 1, "{line}");
         assert!(failure.text.contains("cannot be honoured"), "{line}: {}", failure.text);
@@ -471,7 +465,7 @@ fn what_has_no_effect_and_harms_nobody_is_warned_about() {
         ("--experimental-set-member-localaddr", "feature gate has no effect"),
         ("--max-snapshots=5", "--max-snapshots is deprecated"),
         ("--log-outputs=systemd/journal", "journal"),
-        ("--enable-grpc-gateway", "--enable-grpc-gateway has no effect"),
+        ("--enable-log-rotation", "--enable-log-rotation has no effect"),
         ("--quota-backend-bytes=9000000000", "quota exceeds"),
         ("", "'data-dir' was empty; using default"),
         ("", "it isn't recommended to use default name"),
@@ -700,8 +694,10 @@ fn files_that_cannot_be_run_are_refused() {
             "peer-transport-security:\n  allowed-cns: [a, b]\n  allowed-hostnames: [c]\n",
             "(cns=[\"a\", \"b\"]",
         ),
-        ("discovery-config:\n  token: t\n", "--discovery-token=t cannot be honoured"),
-        ("discovery-config:\n  client:\n    endpoints: [a]\n", "--discovery-endpoints=a cannot be honoured"),
+        ("discovery-config:\n  token: t\n", "both --discovery-token and"),
+        ("discovery-config:\n  client:\n    endpoints: [a]\n", "both --discovery-token and"),
+        ("discovery-srv: a\ninitial-cluster: a=http://a:1\n", "multiple discovery or bootstrap flags"),
+        ("enable-log-rotation: true\nlog-rotation-config-json: x\n", "invalid log rotation config"),
         ("watch-progress-notify-interval: 10m\n", "write 600000000000 for 10m"),
         ("watch-progress-notify-interval: 10m\n", "a duration is a whole number of nanoseconds"),
         ("watch-progress-notify-interval: -1\n", "a duration is a whole number of nanoseconds"),

@@ -8,6 +8,7 @@ use super::{
     MetricsLevel, Note, NoteLevel, Scheme, Url, gates,
 };
 use super::{credentials, tls, value};
+use crate::logging::Rotation;
 use coffer_raftlog::node::WalIo;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -125,6 +126,9 @@ pub(super) fn config(mut settings: Settings, origin: Origin) -> Result<Config, F
         advertise_client_urls,
         cluster_ready_timeout: duration(&settings, "experimental-wait-cluster-ready-timeout")?,
         auto_compaction: auto_compaction(&settings)?,
+        discovery: super::discovery::read(&settings)?,
+        grpc_gateway: settings.boolean("enable-grpc-gateway"),
+        gateway_answer_bytes_max: at_least_one(&settings, "gateway-answer-bytes-max")?,
         cors: allowed(settings.list("cors")),
         host_whitelist: allowed(settings.list("host-whitelist")),
         log,
@@ -150,7 +154,7 @@ pub(super) fn config(mut settings: Settings, origin: Origin) -> Result<Config, F
         notes: Vec::new(),
     };
     config.begin = begin::fields(&settings, &config);
-    remark(&mut settings, &config, origin);
+    remark(&mut settings, &config);
     config.notes = settings.notes;
     Ok(config)
 }
@@ -215,7 +219,20 @@ fn log(settings: &mut Settings) -> Result<LogConfig, Failure> {
         "console" => LogFormat::Console,
         _ => return Err(unfit(format!("unknown log format: {format}, supported values json, console"))),
     };
-    Ok(LogConfig { level, format, outputs: log_outputs(settings)? })
+    let outputs = log_outputs(settings)?;
+    Ok(LogConfig { level, format, rotation: rotation(settings, &outputs)?, outputs })
+}
+
+fn rotation(settings: &mut Settings, outputs: &[LogOutput]) -> Result<Option<Rotation>, Failure> {
+    if !settings.boolean("enable-log-rotation") {
+        return Ok(None);
+    }
+    if !outputs.iter().any(|output| matches!(output, LogOutput::File(_))) {
+        settings.notes.push(warn("--enable-log-rotation has no effect: --log-outputs names no file"));
+    }
+    // Go takes the names in any case
+    let rule = serde_json::from_str(&settings.raw("log-rotation-config-json").to_lowercase());
+    rule.map_err(|error| unfit(format!("invalid log rotation config: {error}")))
 }
 
 fn log_outputs(settings: &mut Settings) -> Result<Vec<LogOutput>, Failure> {
@@ -360,10 +377,15 @@ fn initial_cluster(
     if text.is_empty() {
         return Ok(vec![InitialMember { name: name.to_owned(), peer_urls: advertised.to_vec() }]);
     }
+    first_members(&text, name)
+}
+
+/// Reads `name=url,name=url`, among which the member of this name must be.
+pub(crate) fn first_members(text: &str, name: &str) -> Result<Vec<InitialMember>, String> {
     let wrong = |error: String| format!("error setting up initial cluster: {error}");
     let mut members: Vec<InitialMember> = Vec::new();
     // what a template writes for each member ends with a comma, or begins with one
-    for pair in value::list(&text).into_iter().filter(|pair| !pair.is_empty()) {
+    for pair in value::list(text).into_iter().filter(|pair| !pair.is_empty()) {
         let (member, address) =
             pair.split_once('=').ok_or_else(|| wrong(format!("{pair:?} has not the form \"name=url\"")))?;
         let url = value::url(address).map_err(wrong)?;
@@ -380,7 +402,7 @@ fn initial_cluster(
         return Err(format!("couldn't find local name {name:?} in the initial cluster configuration"));
     }
     if members.len() > 1 {
-        may_talk(&text, &members)?;
+        may_talk(text, &members)?;
     }
     Ok(members)
 }
@@ -546,7 +568,7 @@ const DEPRECATED: [(&str, &str); 2] = [
 ];
 
 /// What an operator should know about settings that are allowed.
-fn remark(settings: &mut Settings, config: &Config, origin: Origin) {
+fn remark(settings: &mut Settings, config: &Config) {
     let mut notes = Vec::new();
     for (name, deprecated) in DEPRECATED {
         if settings.is_given(name) {
@@ -566,12 +588,6 @@ fn remark(settings: &mut Settings, config: &Config, origin: Origin) {
             message: "it isn't recommended to use default name, please set a value for --name".to_owned(),
             fields: vec![("name", config.name.clone())],
         });
-    }
-    if origin == Origin::CommandLine
-        && settings.is_given("enable-grpc-gateway")
-        && settings.boolean("enable-grpc-gateway")
-    {
-        notes.push(warn("--enable-grpc-gateway has no effect: there is no JSON gateway in this version"));
     }
     let clients = [&config.listen_client_urls, &config.listen_client_http_urls];
     notes.extend(open_to_others(

@@ -149,7 +149,7 @@ pub(super) fn duration_text(duration: Duration) -> String {
 }
 
 /// One URL.
-pub(super) fn url(text: &str) -> Result<Url, String> {
+pub(crate) fn url(text: &str) -> Result<Url, String> {
     let text = text.trim();
     let bad_scheme = || format!("URL scheme must be http, https, unix, or unixs: {text}");
     let (scheme, rest) = text.split_once(':').ok_or_else(bad_scheme)?;

@@ -8,6 +8,7 @@ use crate::rpc::door::Secured;
 use axum::extract::{Request, State};
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST, ORIGIN,
+    UPGRADE,
 };
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
@@ -26,6 +27,17 @@ pub(super) async fn check(State(state): State<HttpState>, request: Request, next
         return error(StatusCode::MISDIRECTED_REQUEST, &refusal(&host));
     }
     let origin = allowed_origin(&state, request.headers());
+    // a browser sends a plain POST, and opens a WebSocket, without asking first
+    let does_something = request.method() == Method::POST || request.headers().contains_key(UPGRADE);
+    let is_foreign = |page: &HeaderValue| {
+        page.to_str()
+            .ok()
+            .and_then(|page| page.split_once("://"))
+            .is_none_or(|page| without_port(page.1) != host)
+    };
+    if does_something && origin.is_none() && request.headers().get(ORIGIN).is_some_and(is_foreign) {
+        return error(StatusCode::FORBIDDEN, "coffer does not answer pages of this origin: add it to --cors");
+    }
     let mut response = if request.method() == Method::OPTIONS {
         StatusCode::OK.into_response()
     } else {
@@ -65,7 +77,10 @@ fn allowed_origin(state: &HttpState, headers: &HeaderMap) -> Option<HeaderValue>
         return Some(HeaderValue::from_static("*"));
     }
     let origin = headers.get(ORIGIN)?;
-    state.cors.allows(origin.to_str().ok()?).then(|| origin.clone())
+    let page = origin.to_str().ok()?;
+    // the flag must have a port, and a browser leaves out the usual one
+    let with_port = format!("{page}:{}", if page.starts_with("https:") { 443 } else { 80 });
+    (state.cors.allows(page) || state.cors.allows(&with_port)).then(|| origin.clone())
 }
 
 fn refusal(host: &str) -> String {

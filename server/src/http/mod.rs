@@ -5,8 +5,7 @@
 //! - On a plain port a request must name the server by an allowed host (`access.rs`), or gets 421.
 //! - Nothing here looks at state: a [`Probe`] is asked.
 //!
-//! It leaves to others: sockets, TLS, telling gRPC from HTTP, and the JSON gateway under `/v3`, which does not exist
-//! yet (404).
+//! It leaves to others: sockets, TLS, telling gRPC from HTTP, and the JSON gateway under `/v3`.
 
 mod access;
 mod checks;
@@ -21,6 +20,7 @@ pub(crate) use version::version_body;
 use crate::config::{Allowed, Config};
 use crate::metrics::{Metrics, Source};
 use axum::Router;
+use axum::extract::Request;
 use axum::http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware;
@@ -85,6 +85,8 @@ pub fn router(state: HttpState) -> Router {
     endpoints()
         .route("/version", any(version::version))
         .route("/debug/vars", any(version::debug_vars))
+        .route("/v3/{*rpc}", any(gateway))
+        .route("/v3beta/{*rpc}", any(gateway))
         .fallback(not_found)
         .layer(middleware::from_fn_with_state(state.clone(), access::check))
         .with_state(state)
@@ -103,6 +105,14 @@ fn endpoints() -> Router<HttpState> {
         .route("/livez/{check}", any(checks::livez_one))
         .route("/readyz", any(checks::readyz))
         .route("/readyz/{check}", any(checks::readyz_one))
+}
+
+/// A request brings its door along, unless the gateway is turned off.
+async fn gateway(mut request: Request) -> Response {
+    match request.extensions_mut().remove() {
+        Some(door) => crate::gateway::serve(door, request).await,
+        None => not_found().await,
+    }
 }
 
 async fn not_found() -> Response {

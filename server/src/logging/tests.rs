@@ -201,6 +201,7 @@ fn a_file_gets_lines_appended_and_one_that_cannot_be_opened_is_named() {
         level: LogLevel::Info,
         format: LogFormat::Json,
         outputs: vec![LogOutput::File(path.clone())],
+        rotation: None,
     };
     let log = Log::open(&config).expect("the file is opened");
     let mut line = Line::new(LogLevel::Fatal, Some("a/b.rs"), Some(1));

@@ -24,10 +24,7 @@ impl First {
     /// # Errors
     /// What is wrong with the flags, which are named.
     pub(crate) fn of(config: &Config) -> Result<First, String> {
-        First::with(config, &|host, port| {
-            let mut addresses = (host, port).to_socket_addrs().ok()?;
-            addresses.next().map(|address| address.ip())
-        })
+        First::with(config, &look_up)
     }
 
     /// The owner's mark that log and page file get.
@@ -38,7 +35,11 @@ impl First {
     /// The first members as far as the flags say it without looking anything up; none where they do not fit. A log that has
     /// entries does not ask.
     pub(crate) fn members_of(config: &Config) -> Vec<MemberInfo> {
-        First::with(config, &|_, _| None).map(|first| first.members).unwrap_or_default()
+        First::with(config, &|_, _| None)
+            .ok()
+            .filter(|_| config.discovery.is_none())
+            .map(|first| first.members)
+            .unwrap_or_default()
     }
 
     fn with(config: &Config, find: &Find<'_>) -> Result<First, String> {
@@ -60,6 +61,10 @@ impl First {
         let cluster_id = identity::cluster_id(members.iter().map(|member| member.id));
         Ok(First { cluster_id, member_id: id(&own.peer_urls), members })
     }
+}
+
+pub(super) fn look_up(host: &str, port: u16) -> Option<IpAddr> {
+    Some((host, port).to_socket_addrs().ok()?.next()?.ip())
 }
 
 /// Finds the address of a host, if it has one.
@@ -91,7 +96,7 @@ fn same_urls(name: &str, initial: &[Url], advertised: &[Url], find: &Find<'_>) -
     Ok(())
 }
 
-fn is_same(left: &Url, right: &Url, find: &Find<'_>) -> bool {
+pub(super) fn is_same(left: &Url, right: &Url, find: &Find<'_>) -> bool {
     if left.text == right.text {
         return true;
     }

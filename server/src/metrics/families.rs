@@ -134,6 +134,9 @@ fn rpcs(page: &mut Page, metrics: &Metrics) {
         ];
         let shards = &metrics.shards;
         let started = sum(shards, |shard| &shard.rpcs[place].started);
+        if started == 0 && method >= Method::Lock {
+            continue;
+        }
         page.counter("grpc_server_started_total", "Rpcs begun.", &labels, started);
         let received = sum(shards, |shard| &shard.rpcs[place].received);
         page.counter("grpc_server_msg_received_total", "Messages received in rpcs.", &labels, received);

@@ -1,7 +1,7 @@
 //! The rpcs that are counted, and the cells they are counted in.
 //!
 //! Every method of etcd's services has its series from the start, at 0, with one series for each gRPC code: dashboards
-//! and tests look for them before the first request. Lock and Election are not among them, as with etcd.
+//! and tests look for them before the first request. Those of Lock and Election come with their first call, as with etcd.
 
 use super::Metrics;
 use std::ops::Deref;
@@ -104,6 +104,13 @@ methods! {
     HealthCheck "grpc.health.v1.Health" "Check" Unary None;
     HealthList "grpc.health.v1.Health" "List" Unary None;
     HealthWatch "grpc.health.v1.Health" "Watch" ServerStream None;
+    Lock "v3lockpb.Lock" "Lock" Unary None;
+    Unlock "v3lockpb.Lock" "Unlock" Unary None;
+    Campaign "v3electionpb.Election" "Campaign" Unary None;
+    Proclaim "v3electionpb.Election" "Proclaim" Unary None;
+    Leader "v3electionpb.Election" "Leader" Unary None;
+    Observe "v3electionpb.Election" "Observe" ServerStream None;
+    Resign "v3electionpb.Election" "Resign" Unary None;
 }
 
 impl Method {
@@ -343,7 +350,7 @@ mod tests {
         for (place, row) in ROWS.iter().enumerate() {
             assert_eq!(row.method as usize, place, "{}", row.name);
         }
-        assert_eq!(Method::COUNT, 45, "etcd 3.7 registers 45 methods");
+        assert_eq!(Method::Lock as usize, 45, "etcd 3.7 registers 45 methods");
     }
 
     #[test]

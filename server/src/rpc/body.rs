@@ -162,6 +162,8 @@ pub(super) enum Source {
     Hyper(hyper::body::Incoming),
     /// Of an HTTP/2 stream.
     Stream(RequestStream),
+    /// Made by the JSON gateway.
+    Made(axum::body::Body),
 }
 
 /// What a client sends on an HTTP/2 stream: data, then trailers if there are any.
@@ -204,6 +206,7 @@ impl HttpBody for Source {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
             Source::Hyper(body) => Pin::new(body).poll_frame(cx).map(|frame| frame.map(|each| Ok(each?))),
+            Source::Made(body) => Pin::new(body).poll_frame(cx).map(|frame| frame.map(|each| Ok(each?))),
             Source::Stream(stream) => stream.poll_frame(cx).map(|frame| frame.map(|each| Ok(each?))),
         }
     }
@@ -211,6 +214,7 @@ impl HttpBody for Source {
     fn is_end_stream(&self) -> bool {
         match self {
             Source::Hyper(body) => body.is_end_stream(),
+            Source::Made(body) => body.is_end_stream(),
             Source::Stream(stream) => stream.stream.is_end_stream(),
         }
     }
@@ -218,7 +222,7 @@ impl HttpBody for Source {
     fn size_hint(&self) -> SizeHint {
         match self {
             Source::Hyper(body) => body.size_hint(),
-            Source::Stream(_) => SizeHint::default(),
+            Source::Stream(_) | Source::Made(_) => SizeHint::default(),
         }
     }
 }

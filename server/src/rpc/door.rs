@@ -4,6 +4,7 @@
 //! request ─┬─ Range, Put, Txn over HTTP/2 ───────────────────────────────────────────> hot
 //!          ├─ gRPC over HTTP/2 ─ headers (`early`) ─ method known? ─ metadata ─ who asks (`identity`) ─> service ─> body
 //!          └─ anything else ──────────────────────────────────────────────────────> HTTP router
+//!                                       the JSON gateway comes back from there, as gRPC
 //! ```
 //!
 //! Rules kept here: what gRPC itself answers is answered in the words of Go's gRPC, which etcd's clients know (an unknown
@@ -17,12 +18,14 @@ use super::health::HealthService;
 use super::identity::{self, By};
 use super::kv::KvService;
 use super::lease::LeaseService;
+use super::locks::LockService;
 use super::maintenance::MaintenanceService;
 use super::status::{Error, in_gos_words};
 use super::undelivered::{Undelivered, WaitsFor};
 use super::watch::{WatchCodec, WatchService};
 use super::{early, hot, stream};
 use crate::audit::{Entry, OfStream};
+use crate::config::Config;
 use crate::metrics::{Call, Method, RequestKind, Shape};
 use crate::proto::etcdserverpb::auth_server::AuthServer;
 use crate::proto::etcdserverpb::cluster_server::ClusterServer;
@@ -30,6 +33,8 @@ use crate::proto::etcdserverpb::kv_server::KvServer;
 use crate::proto::etcdserverpb::lease_server::LeaseServer;
 use crate::proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use crate::proto::health::health_server::HealthServer;
+use crate::proto::v3electionpb::election_server::ElectionServer;
+use crate::proto::v3lockpb::lock_server::LockServer;
 use crate::serving::Serving;
 use bytes::Bytes;
 use h2::server::SendResponse;
@@ -57,6 +62,8 @@ pub struct Door {
     user: Option<Arc<str>>,
     /// Where the client is, for the audit log.
     from: Arc<str>,
+    /// Its connection counts for as long as this lives, also when it has become a WebSocket.
+    _counted: Option<Arc<dyn Send + Sync>>,
 }
 
 /// Goes with a request that came over TLS.
@@ -84,6 +91,8 @@ pub(super) struct Inner {
     maintenance: MaintenanceServer<MaintenanceService>,
     auth: AuthServer<AuthService>,
     health: HealthServer<HealthService>,
+    lock: LockServer<LockService>,
+    election: ElectionServer<LockService>,
     http: Option<axum::Router>,
     pub(super) message_bytes_max: usize,
 }
@@ -110,6 +119,8 @@ impl Door {
                 maintenance: service!(MaintenanceServer, MaintenanceService),
                 auth: service!(AuthServer, AuthService),
                 health: service!(HealthServer, HealthService),
+                lock: service!(LockServer, LockService),
+                election: service!(ElectionServer, LockService),
                 serving,
                 http,
                 message_bytes_max: max,
@@ -118,18 +129,25 @@ impl Door {
             is_secured: false,
             user: None,
             from: "".into(),
+            _counted: None,
         }
     }
 
     /// The same for one connection: whether it speaks TLS, the name in its certificate if that names a user, and where it comes from.
-    pub fn of_connection(&self, is_secured: bool, user: Option<Arc<str>>, from: Option<SocketAddr>) -> Door {
+    pub fn of_connection(
+        &self,
+        is_secured: bool,
+        user: Option<Arc<str>>,
+        from: Option<SocketAddr>,
+        counted: Arc<dyn Send + Sync>,
+    ) -> Door {
         let is_told = self.inner.serving.shared.audit.is_some();
         let from = match from {
             _ if !is_told => Arc::clone(&self.from),
             Some(from) => from.to_string().into(),
             None => "unix".into(),
         };
-        Door { is_secured, user, from, ..self.clone() }
+        Door { is_secured, user, from, _counted: Some(counted), ..self.clone() }
     }
 
     /// A door to a router alone.
@@ -162,7 +180,39 @@ impl Door {
         if self.is_secured {
             request.extensions_mut().insert(Secured);
         }
+        if self.config().grpc_gateway {
+            request.extensions_mut().insert(self.clone());
+        }
         self.inner.plain(request).await
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.inner.serving.shared.config
+    }
+
+    /// Waits until the process has room to read a long answer, if the method may have one. It is kept while this lives.
+    pub(crate) async fn place_for(&self, method: Method) -> Option<impl Send + use<>> {
+        if !matches!(method, Method::Range | Method::Txn) {
+            return None;
+        }
+        Arc::new(Undelivered::new(Arc::clone(&self.inner.serving.shared.undelivered)))
+            .wait(WaitsFor::Long)?
+            .over()
+            .await
+    }
+
+    /// A call whose user is not named by the connection's certificate.
+    pub(crate) async fn call_for_gateway(
+        &self,
+        method: Method,
+        metadata: HeaderMap,
+        messages: axum::body::Body,
+    ) -> Response<axum::body::Body> {
+        let mut request = Request::new(Source::Made(messages));
+        *request.method_mut() = http::Method::POST;
+        *request.uri_mut() = format!("/{}/{}", method.service(), method.name()).parse().unwrap_or_default();
+        *request.headers_mut() = metadata;
+        self.inner.grpc(request, None, &self.from).await.map(axum::body::Body::new)
     }
 }
 
@@ -252,7 +302,8 @@ impl Inner {
             }
             Err(error) => error.status().into_http(),
         };
-        if method.shape() == Shape::Unary {
+        // these two are meant to wait
+        if method.shape() == Shape::Unary && !matches!(method, Method::Lock | Method::Campaign) {
             self.tell_if_slow(method, call.began().elapsed());
         }
         // The time that a stream may still take; what is unary has its answer.
@@ -269,7 +320,8 @@ impl Inner {
                 "response type" = %format_args!("/{}/{}", method.service(), method.name()),
                 "time spent" = ?took,
                 "expected-duration" = ?expected,
-                "request took too long"
+                why = "request took too long",
+                "request stats"
             );
         }
     }
@@ -327,6 +379,8 @@ impl Inner {
             "etcdserverpb.Cluster" => infallible(self.cluster.clone().call(request).await),
             "etcdserverpb.Maintenance" => infallible(self.maintenance.clone().call(request).await),
             "etcdserverpb.Auth" => infallible(self.auth.clone().call(request).await),
+            "v3lockpb.Lock" => infallible(self.lock.clone().call(request).await),
+            "v3electionpb.Election" => infallible(self.election.clone().call(request).await),
             _ => infallible(self.health.clone().call(request).await),
         }
     }
@@ -412,7 +466,7 @@ mod tests {
     fn an_unknown_path_is_refused_in_gos_words() {
         let told = |path| unknown(path).message().to_owned();
         assert_eq!(told("/etcdserverpb.KV/Nope"), "unknown method Nope for service etcdserverpb.KV");
-        assert_eq!(told("/v3lockpb.Lock/Lock"), "unknown service v3lockpb.Lock");
+        assert_eq!(told("/v2.Lock/Lock"), "unknown service v2.Lock");
         assert_eq!(told("/nope"), "malformed method name: \"/nope\"");
     }
 }

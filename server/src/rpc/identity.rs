@@ -307,6 +307,14 @@ fn whom(method: Method) -> For {
         | Method::HealthCheck
         | Method::HealthList
         | Method::HealthWatch => For::All,
+        // judged by the keys that they read and write, and refused with a code of their own
+        Method::Lock
+        | Method::Unlock
+        | Method::Campaign
+        | Method::Proclaim
+        | Method::Leader
+        | Method::Observe
+        | Method::Resign => For::All,
         Method::AuthStatus => For::AllButStrangers,
         Method::Range
         | Method::RangeStream

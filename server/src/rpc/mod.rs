@@ -16,7 +16,8 @@
 //! | [`wire`] | protobuf to the engine's types and back |
 //! | [`status`] | one table of errors: codes and exact words |
 //! | `header` | cluster, member, revision and term on every reply |
-//! | `kv`, `watch`, `lease`, `cluster`, `maintenance`, `auth`, `health` | the services |
+//! | `kv`, `watch`, `lease`, `cluster`, `maintenance`, `auth`, `health`, `locks` | the services |
+//! | `line` | who waits for a lock, or to be elected |
 
 mod answer_size;
 mod auth;
@@ -32,6 +33,8 @@ mod hot;
 pub(crate) mod identity;
 mod kv;
 mod lease;
+mod line;
+mod locks;
 mod maintenance;
 mod message;
 mod quota;

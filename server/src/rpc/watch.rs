@@ -11,6 +11,7 @@ use crate::metrics::{Count, Method};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::mvccpb;
 use crate::serving::Serving;
 use crate::watch_hub::{Body, Create, Key, Message};
 use bytes::{BufMut, Bytes};
@@ -19,9 +20,11 @@ use coffer_engine::auth::Access;
 use coffer_engine::mvcc::KeyRange;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use prost::Message as _;
 use prost::encoding::{self, WireType};
 use std::collections::VecDeque;
+use std::future::ready;
 use std::hash::{BuildHasher as _, RandomState};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -100,13 +103,19 @@ impl StreamingService<pb::WatchRequest> for WatchService {
     type Future = BoxFuture<'static, Result<Response<WatchStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<pb::WatchRequest>>) -> Self::Future {
+        Box::pin(ready(Ok(Response::new(self.open(Some(request.into_inner()))))))
+    }
+}
+
+impl WatchService {
+    fn open(&mut self, requests: Option<Streaming<pb::WatchRequest>>) -> WatchStream {
         let serving = Arc::clone(&self.serving);
         let interval = progress_interval(serving.shared.config.watch_progress_notify_interval);
         let key = serving.open_stream(interval);
         serving.mailbox.signal();
-        let stream = WatchStream {
+        WatchStream {
             key,
-            requests: Some(request.into_inner()),
+            requests,
             require_leader: self.require_leader,
             judged: serving.shared.node.tokens().changed_at(),
             by: std::mem::take(&mut self.by),
@@ -116,9 +125,30 @@ impl StreamingService<pb::WatchRequest> for WatchService {
             header: Header::default(),
             over: false,
             serving,
-        };
-        Box::pin(std::future::ready(Ok(Response::new(stream))))
+        }
     }
+}
+
+/// The events of one watcher, for another service, until the watcher ends.
+pub(super) fn events(
+    serving: &Arc<Serving>,
+    by: By,
+    of: pb::WatchCreateRequest,
+) -> BoxStream<'static, Result<mvccpb::Event, Status>> {
+    use futures_util::{StreamExt as _, TryStreamExt as _};
+    let mut stream =
+        WatchService { serving: Arc::clone(serving), require_leader: false, by, audit: None }.open(None);
+    stream.handle(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(of)) });
+    let responses = stream.map(|frame| {
+        let mut bytes = Vec::new();
+        frame?.encode(&mut bytes);
+        match pb::WatchResponse::decode(Bytes::from(bytes)) {
+            Ok(refused) if refused.created && refused.canceled => Err(Status::unknown(refused.cancel_reason)),
+            other => other.map_err(|error| Status::internal(error.to_string())),
+        }
+    });
+    let responses = responses.try_take_while(|response| ready(Ok(!response.canceled)));
+    responses.map_ok(|response| futures_util::stream::iter(response.events).map(Ok)).try_flatten().boxed()
 }
 
 /// What one client is told.
@@ -163,7 +193,10 @@ impl WatchStream {
             match Pin::new(requests).poll_next(cx) {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(None) => self.requests = None,
-                Poll::Ready(Some(Ok(request))) => self.handle(request),
+                Poll::Ready(Some(Ok(request))) => {
+                    self.serving.shared.metrics.rpc(Method::Watch).received();
+                    self.handle(request);
+                }
                 Poll::Ready(Some(Err(status))) => {
                     self.serving.shared.metrics.add(Count::WatchReceiveFailures, 1);
                     return Err(in_gos_words(&status).unwrap_or(status));
@@ -176,7 +209,6 @@ impl WatchStream {
 
     fn handle(&mut self, request: pb::WatchRequest) {
         let serving = Arc::clone(&self.serving);
-        serving.shared.metrics.rpc(Method::Watch).received();
         let reader = serving.shared.reader();
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {

@@ -128,7 +128,12 @@ impl Cluster {
             .arg(format!("--name={}", name(member)))
             .arg(format!("--listen-peer-urls={listens}"))
             .arg(format!("--initial-advertise-peer-urls={found}"))
-            .arg(format!("--initial-cluster={initial}"))
+            .args(
+                flags
+                    .iter()
+                    .all(|flag| !flag.starts_with("--discovery"))
+                    .then(|| format!("--initial-cluster={initial}")),
+            )
             .arg(format!("--listen-client-urls={}", self.clients[member]))
             .arg(format!("--advertise-client-urls={}", self.clients[member]))
             .args(["--serving-threads=1", "--max-txn-ops=1000"])

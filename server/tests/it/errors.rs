@@ -218,8 +218,8 @@ fn what_grpc_itself_refuses_is_told_in_gos_words() {
         let client = member.client().await;
         let told = refusal(raw(&client, "/etcdserverpb.KV/Nope", Request::new(Vec::new())).await);
         assert_eq!(told, (Code::Unimplemented, "unknown method Nope for service etcdserverpb.KV".into()));
-        let told = refusal(raw(&client, "/v3lockpb.Lock/Lock", Request::new(Vec::new())).await);
-        assert_eq!(told, (Code::Unimplemented, "unknown service v3lockpb.Lock".into()));
+        let told = refusal(raw(&client, "/v2.Lock/Lock", Request::new(Vec::new())).await);
+        assert_eq!(told, (Code::Unimplemented, "unknown service v2.Lock".into()));
         let told = refusal(raw(&client, "/etcdserverpb.KV/Put", Request::new(vec![0xff; 9])).await);
         assert_eq!(told.0, Code::Internal, "bytes that are no message: {}", told.1);
         let large = put("k", &"x".repeat(600_000)).encode_to_vec();
