@@ -1,20 +1,21 @@
 #!/usr/bin/env bash
 # How long the import of a large data directory of etcd takes, and its export, and how much memory beside the page cache.
 #
-#   scripts/import.sh [--keys 10000000] [--value-bytes 600] [--compact] [--data DIR]
+#   scripts/import.sh [--keys 10000000] [--value-bytes 600] [--most] [--compact] [--data DIR]
 #
-# A real etcd is given the keys in no order, deletes a sixteenth of them, compacts if that is asked for, and is killed. --data names a
-# directory that this script filled before, or is to fill and leave there. Five times the size must be free under
-# ${TMPDIR:-/var/tmp}. COFFER_BIN names the binary; else it is built.
+# A real etcd is given the keys in no order, deletes a sixteenth of them (--most: all but that), compacts if that is asked for, and is
+# killed. --data names a directory that this script filled before, or is to fill and leave there.
+# Five times the size must be free under ${TMPDIR:-/var/tmp}. COFFER_BIN names the binary; else it is built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-keys=10000000 value_bytes=600 compact= data=
+keys=10000000 value_bytes=600 deleted_below=1 compact= data=
 while (($#)); do
     case $1 in
         --keys) keys=$2 ;;
         --value-bytes) value_bytes=$2 ;;
         --compact) compact=1 && shift && continue ;;
+        --most) deleted_below=f && shift && continue ;;
         --data) data=$2 ;;
         *) echo "import: unknown option $1" >&2 && exit 2 ;;
     esac
@@ -36,7 +37,7 @@ if [[ ! -d $data ]]; then
     probe ready "$address" $!
     probe fill "$address" "$keys" "$value_bytes"
     ctl() { etcdctl --endpoints "$address" --command-timeout 20m "$@"; }
-    revision=$(ctl del --prefix /registry/0 -w fields | sed -n 's/^"Revision" : //p')
+    revision=$(ctl del --range /registry/0 "/registry/$deleted_below" -w fields | sed -n 's/^"Revision" : //p')
     [[ -z $compact ]] || ctl compact --physical "$revision"
     kill -9 $!
     wait $! 2>/dev/null || true

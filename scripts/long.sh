@@ -62,6 +62,7 @@ run_moving() {
     for old in "$(scripts/peers.sh old | tail -n 1)"/etcd-*; do ETCD_BIN=$old scripts/moving.sh directories members; done
     scripts/kubernetes.sh etcd --members 3 --tls --moving
     COFFER_BIN='' scripts/import.sh
+    COFFER_BIN='' scripts/import.sh --keys 150000 --value-bytes 3900 --most --compact
 }
 
 # 8 GB of live data, killed and started with cold caches.
